@@ -1,4 +1,4 @@
-//! Reads of rows that are in no cache overlap, and do not wait for sweeps.
+//! Reads of rows that are in no cache overlap, and do not wait for long reads, such as sweeps and counts.
 #![cfg(all(feature = "server", target_os = "linux", target_env = "gnu"))]
 
 use crate::kit::slow_disk::SlowDisk;
@@ -63,14 +63,15 @@ fn the_cold_reads_of_one_shard_overlap() {
 }
 
 #[test]
-fn a_get_passes_sweeps_that_wait_for_the_disk() {
+fn a_get_passes_long_reads_that_wait_for_the_disk() {
     let directory = tempfile::tempdir().unwrap();
-    let writes = ["SET a# $ EX 9999", "SET b# $ EX 9999", "SET c# $ EX 9999", "SET d# $"];
+    let writes = ["SET a# $", "SET b# $", "SET c# $", "SET d# $"];
     let (node, disk) = cold_node(directory.path(), &["--split-at", "b,c,d"], &writes);
     let log = disk.slow_down();
-    eventually("two sweeps read", || disk.overlap() >= 2);
     log.lock().unwrap();
-    eventually("both hang", || disk.hanging() >= 2);
+    let mut counting = node.client();
+    counting.send("DBSIZE");
+    eventually("two counts hang", || disk.hanging() >= 2);
     disk.speed_up();
     assert!(node.client().ask("GET d2000").starts_with("$700"));
     node.await_body("/metrics", "flotilla_store_reads_in_flight 2\n");

@@ -55,8 +55,22 @@ fn the_commented_sample_is_exactly_the_defaults_and_complete() {
         .filter(|(_, origin)| **origin == Origin::Default)
         .map(|(key, _)| *key)
         .collect();
-    assert_eq!(absent, BTreeSet::from(["copies", "placement.split_bytes", "shards"]));
+    assert_eq!(
+        absent,
+        BTreeSet::from(["copies", "placement.split_bytes", "shards", "storage.log_retain"])
+    );
     assert!(std::fs::read_to_string(path).unwrap().contains("\n# shards = "));
+}
+
+#[test]
+fn the_retained_log_grows_unless_it_is_set_even_to_its_default() {
+    for (file, grows) in [("", true), ("storage.log_retain = '1GiB'", false)] {
+        let printed = from_file(file).unwrap().to_toml();
+        assert_eq!(
+            printed.lines().any(|it| it.contains("log_retain") && it.contains("grows")),
+            grows
+        );
+    }
 }
 
 #[test]
@@ -64,7 +78,9 @@ fn the_size_limit_of_shards_grows_unless_it_is_set_even_to_its_default() {
     let limit = |loaded: &Loaded| {
         let printed = loaded.to_toml();
         assert_eq!(from_file(&printed).unwrap().settings, loaded.settings, "{printed}");
-        let grows = printed.contains("grows with the data");
+        let grows = printed
+            .lines()
+            .any(|it| it.contains("split_bytes") && it.contains("grows with the data"));
         (loaded.settings.placement.split_bytes.get() >> 20, grows)
     };
     assert_eq!(limit(&load(&Layers::default()).unwrap()), (256, true));

@@ -29,6 +29,7 @@ mod embedded_expiry;
 mod embedded_lifecycle;
 mod embedded_load;
 mod embedded_locks;
+mod embedded_long_scans;
 mod embedded_members;
 #[cfg(target_os = "linux")]
 mod embedded_memory;

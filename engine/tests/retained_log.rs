@@ -1,6 +1,9 @@
 //! The log that followers retain, whose index is in memory.
 
-use crate::kit::{TestCluster, builder_in, eventually_async, shut_down, such_that};
+use crate::kit::{
+    TestCluster, await_three_copies, builder_in, eventually_async, metric_sum, shut_down,
+    start_engine, such_that,
+};
 use prometheus::Registry;
 use std::time::Duration;
 
@@ -53,5 +56,44 @@ async fn small_writes_cost_their_own_shard_its_log_and_no_other() {
         such_that(sizes, |sizes| sizes.iter().all(|bytes| (30e6..50e6).contains(bytes)))
     })
     .await;
+    shut_down(nodes).await;
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_node_that_misses_more_than_the_logs_hold_gets_only_some_shards_whole() {
+    let cluster = TestCluster::new(3);
+    let options = |builder: flotilla::Builder| {
+        let builder =
+            builder.split_at((1..16).map(|shard| vec![shard])).lanes(8).log_retain_bytes(16 << 20);
+        builder.election_timeout(Duration::from_secs(2)).checkpoint_age(Duration::from_secs(1))
+    };
+    let mut nodes = cluster.start_all(options).await;
+    nodes[0].split([15, 1]).await.unwrap();
+    await_three_copies(&nodes).await;
+    shut_down(nodes.pop()).await;
+    for row in 0..32 {
+        for shard in 0..16 {
+            nodes[0].put([shard, row], vec![row; 64 << 10]).await.unwrap();
+        }
+    }
+    eventually_async("the logs fit", async || {
+        nodes.iter().all(|it| metric_sum(it, "flotilla_shard_log_bytes") < 15.1e6)
+    })
+    .await;
+    nodes.push(start_engine(options(cluster.builder(3))).await);
+    eventually_async("the node has all rows", async || {
+        let rows = nodes[2]
+            .scan(..)
+            .keys_only()
+            .consistency(flotilla::Consistency::Local)
+            .into_vec()
+            .await;
+        rows.is_ok_and(|rows| rows.len() == 512)
+    })
+    .await;
+    let snapshots = metric_sum(&nodes[2], "flotilla_snapshots_received_total");
+    // Usually about half. More are needed if one node leads most shards.
+    assert!((1.0..=14.0).contains(&snapshots), "{snapshots}");
     shut_down(nodes).await;
 }

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 /// Number of keys in a page.
 const PAGE_KEYS: u32 = 4096;
 
-/// Up to this number, keys are counted for every request.
+/// Up to this number, keys are counted for every request, unless large values make that slow.
 const FEW_KEYS: u64 = 1000;
 
 /// How long a request waits for a count of many keys.
@@ -59,13 +59,19 @@ struct DatabaseCount {
 pub struct KeyCounter {
     /// When the last count ended, how long it took, and its result.
     last: Mutex<Option<(Instant, Duration, Count)>>,
+    /// When the latest count began.
+    begun: Mutex<Instant>,
     /// The partial result; `None` while no count runs.
     running: watch::Sender<Option<Count>>,
 }
 
 impl Default for KeyCounter {
     fn default() -> Self {
-        KeyCounter { last: Mutex::default(), running: watch::channel(None).0 }
+        KeyCounter {
+            last: Mutex::default(),
+            begun: Mutex::new(Instant::now()),
+            running: watch::channel(None).0,
+        }
     }
 }
 
@@ -80,11 +86,15 @@ impl KeyCounter {
     /// True if the caller must start a count.
     fn begin(&self) -> bool {
         let is_due = self.last.lock().is_none_or(|(ended, took, count)| {
-            count.keys() <= FEW_KEYS || ended.elapsed() >= took.saturating_mul(PAUSE_TO_WORK_RATIO)
+            count.keys() <= FEW_KEYS && took < WAIT_FOR_FEW_MAX
+                || ended.elapsed() >= took.saturating_mul(PAUSE_TO_WORK_RATIO)
         });
         is_due
             && self.running.send_if_modified(|running| {
                 let begins = running.is_none();
+                if begins {
+                    *self.begun.lock() = Instant::now();
+                }
                 *running = Some(running.unwrap_or_default());
                 begins
             })
@@ -131,7 +141,8 @@ pub async fn database_lines<B: Backend>(
     if counter.begin() {
         tokio::spawn(count(counter.clone(), backend, estimate, page_timeout));
     }
-    let wait_max = if estimate <= FEW_KEYS { WAIT_FOR_FEW_MAX } else { WAIT_MAX };
+    let left = WAIT_FOR_FEW_MAX.saturating_sub(counter.begun.lock().elapsed());
+    let wait_max = if estimate <= FEW_KEYS { left.max(WAIT_MAX) } else { WAIT_MAX };
     let _ = tokio::time::timeout(wait_max, running.wait_for(Option::is_none)).await;
     counter.lines(estimate)
 }
@@ -240,6 +251,8 @@ mod tests {
             counter.running.send_replace(None);
         };
         end(Duration::from_secs(1000), FEW_KEYS);
+        assert!(!counter.begin(), "these keys have large values");
+        end(Duration::from_secs(1), FEW_KEYS);
         assert!(counter.begin(), "few keys are counted each time");
         end(Duration::from_secs(1000), FEW_KEYS + 1);
         assert!(!counter.begin());

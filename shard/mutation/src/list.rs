@@ -365,6 +365,22 @@ mutations! {
     ShareGroupVersion "give the members of a group commit one version",
     /// A guard holds although an earlier member of the same group commit has written its key.
     IgnoreEarlierMember "check a guard without the writes of earlier members",
+    /// A search for expired rows does not report when the rows expire that it has skipped.
+    ForgetSkippedSections "forget the expiries of skipped sections",
+    /// A section is not searched again although the removal of its expired rows has failed.
+    TrustRemovalOfExpired "take expired rows that were found for removed",
+    /// A checkpoint leaves out the changes of watched keys, but claims to have them.
+    OmitChangesSilently "record watches without raising their floors",
+    /// The sweep rests although many collections beyond its index may have died.
+    TrustFullHeadIndex "take a full index of heads for a complete one",
+    /// At the node's limit, every log gives up a follower.
+    GiveUpAllLogs "give up more logs than the limit needs",
+    /// A log that must shrink also gives up the followers that are only a little behind.
+    GiveUpAllFollowers "give up a slow follower with a dead one",
+    /// The log stays from the moment at which a snapshot is queued.
+    PinLogOfQueuedSnapshot "keep all log while a snapshot is queued",
+    /// One checkpoint between an export and its pin compacts the log behind the snapshot.
+    PinLastCheckpoint "keep no log for a snapshot that is being pinned",
 }
 
 impl Mutation {

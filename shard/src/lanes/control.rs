@@ -127,6 +127,12 @@ impl Lanes {
         self.inner.shared.history_usage.lower_limit(usize::try_from(bytes).unwrap_or(usize::MAX));
     }
 
+    /// Replaces [`LaneOptions::log_retain_bytes`](super::LaneOptions::log_retain_bytes).
+    #[doc(hidden)]
+    pub fn limit_log_bytes(&self, bytes: u64) {
+        self.inner.shared.log_retain_bytes.store(bytes, Relaxed);
+    }
+
     /// Limits the retained log to about this many records of the journal, whose index is in memory.
     #[doc(hidden)]
     pub fn limit_log_records(&self, records: u64) {

@@ -502,6 +502,17 @@ impl Lanes {
         led.filter(|entry| entry.is_shard()).map(reading).collect()
     }
 
+    /// The shards that are led here, and whose lagging voters would need a snapshot from any other leader.
+    #[doc(hidden)]
+    pub fn with_needed_logs(&self) -> Vec<GroupId> {
+        let statuses = self.inner.shared.statuses.load();
+        statuses
+            .iter()
+            .filter(|(_, it)| it.status.keeps_log_for_voter())
+            .map(|(group, _)| *group)
+            .collect()
+    }
+
     /// The local replicas that store more than about `bytes` in pages of collections.
     #[doc(hidden)]
     pub fn with_pages(&self, bytes: u64) -> Vec<GroupId> {

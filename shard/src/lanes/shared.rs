@@ -9,7 +9,7 @@
 
 use super::LaneOptions;
 use super::control::Reasons;
-use super::load::{LaneLoad, LogSizes};
+use super::load::LaneLoad;
 use super::stalls::WriteStalls;
 use crate::admission::{Account, Budget, Part};
 use crate::diagnosis::Diagnosis;
@@ -18,7 +18,7 @@ use crate::lanes::lane::lifecycle::LifecycleEvents;
 use crate::metrics::ShardMetrics;
 use crate::process::clock;
 use crate::replica::effects::Conditions;
-use crate::replica::{HistoryUsage, OverdueTransaction, RecordLimits};
+use crate::replica::{HistoryUsage, LogBudget, OverdueTransaction};
 use crate::status::SharedStatus;
 use crate::throttle::{MemtableFill, Throttle, WriteAccount, full_bytes};
 use arc_swap::ArcSwap;
@@ -35,20 +35,12 @@ use std::sync::atomic::{
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-/// When logs reach the limit, in thousandths of their budget, they are compacted to the lower
-/// target. The gap avoids compacting at every checkpoint, and the headroom keeps them within the
-/// budget in between.
-const LOG_LIMIT_PERMILLE: u64 = 900;
-const LOG_TARGET_PERMILLE: u64 = 800;
+/// The shares of logs are computed from at most this. Followers always keep a part of theirs, and every start reads it.
+const LOG_SHARED_BYTES_MAX: u64 = 1 << 30;
 
 /// Records that each group may have beyond the node's limit. A replica waits for as many entries before it compacts
 /// them, so the logs of many slow shards would otherwise displace those of busy ones.
 const RECORDS_PER_GROUP: u64 = 1_024;
-
-/// While the journal's files are too large and hold too little reclaimable space, logs are
-/// compacted to this many thousandths of the files' limit. A third of the files is then dead, and
-/// can be freed.
-const LOG_OF_FILES_PERMILLE: u64 = 500;
 
 /// All log caches together may hold the node's memory budget divided by this, and a quarter of that
 /// when the budget is nearly used up.
@@ -130,14 +122,14 @@ pub(crate) struct LanesShared {
     write_account: Arc<WriteAccount>,
     write_rate: Mutex<WriteRate>,
     log_share_bytes: AtomicU64,
-    log_keep_bytes: AtomicU64,
+    pub(super) log_retain_bytes: AtomicU64,
     log_cache_bytes_max: AtomicU64,
     is_cache_over: AtomicBool,
     /// See [`Lanes::limit_watch_history`](super::Lanes::limit_watch_history).
     pub(super) history_usage: Arc<HistoryUsage>,
     /// See [`Lanes::limit_log_records`](super::Lanes::limit_log_records).
     pub(super) log_records_max: AtomicU64,
-    pub(super) record_limits: Arc<RecordLimits>,
+    pub(super) log_budget: Arc<LogBudget>,
     /// True if this node runs on an old copy of its data, so that its replicas must not participate
     /// in their groups.
     is_old_copy: AtomicBool,
@@ -194,11 +186,11 @@ impl LanesShared {
             write_account: Arc::default(),
             write_rate: Mutex::new(WriteRate::new()),
             log_share_bytes: AtomicU64::new(options.log_retain_bytes),
-            log_keep_bytes: AtomicU64::new(u64::MAX),
+            log_retain_bytes: AtomicU64::new(options.log_retain_bytes),
             log_cache_bytes_max: AtomicU64::new(LOG_CACHE_BYTES_MAX),
             history_usage: Arc::new(HistoryUsage::new(options.lanes)),
             log_records_max: AtomicU64::new(u64::MAX),
-            record_limits: Arc::default(),
+            log_budget: Arc::default(),
             is_cache_over: AtomicBool::new(false),
             is_old_copy: AtomicBool::new(false),
             middle_ms: [const { AtomicI64::new(NOT_COMPARED) }; 2],
@@ -291,6 +283,7 @@ impl LanesShared {
 
     /// Removes the published status of the replica of `group`, which has stopped.
     pub(crate) fn withdraw(&self, group: GroupId) {
+        self.log_budget.withdraw(group);
         self.statuses.rcu(|statuses| {
             let mut statuses = BTreeMap::clone(statuses);
             statuses.remove(&group);
@@ -342,16 +335,14 @@ impl LanesShared {
             is_disk_scarce: self.is_disk_scarce.load(Relaxed),
             is_memory_full: self.is_memory_full.load(Relaxed),
             log_share_bytes: self.log_share_bytes.load(Relaxed),
-            log_keep_bytes: self.log_keep_bytes.load(Relaxed),
+            log_keep_bytes: u64::MAX,
             log_cache_bytes_max: self.log_cache_bytes_max.load(Relaxed),
         }
     }
 
     /// True while all replicas together keep more log for followers than they should.
     pub(crate) fn must_trim(&self) -> bool {
-        self.log_keep_bytes.load(Relaxed) < u64::MAX
-            || self.record_limits.keep() < u64::MAX
-            || self.is_cache_over.load(Relaxed)
+        self.log_budget.is_tight() || self.is_cache_over.load(Relaxed)
     }
 
     /// Records that a lane has had requests, so that no lane skips ticks before `until`.
@@ -413,11 +404,18 @@ impl LanesShared {
         }
     }
 
-    /// Divides the node's budget of journal records among its logs.
-    fn update_record_limits(&self, logs: &LogSizes) {
-        let allowance = logs.groups() * RECORDS_PER_GROUP;
-        let budget = self.log_records_max.load(Relaxed).saturating_add(allowance);
-        self.record_limits.set(budget / logs.groups().max(1), log_limit(logs, budget));
+    fn review_logs(&self, sum: &LaneLoad) {
+        let records =
+            self.log_records_max.load(Relaxed).saturating_add(sum.groups * RECORDS_PER_GROUP);
+        // While the journal's files are too large and too dense, logs get little more than half of them. A third is then dead,
+        // and can be freed.
+        let of_files = self
+            .journal()
+            .and_then(JournalHealth::oversized)
+            .map_or(u64::MAX, |bytes| bytes / 9 * 5);
+        let bytes = self.log_retain_bytes.load(Relaxed).min(of_files);
+        self.log_share_bytes.store(bytes.min(LOG_SHARED_BYTES_MAX) / sum.groups.max(1), Relaxed);
+        self.log_budget.review([sum.log_bytes, sum.log_records], sum.groups, [bytes, records]);
     }
 
     /// Derives the conditions of the node from the load of all lanes.
@@ -427,18 +425,9 @@ impl LanesShared {
         self.is_memory_full
             .store(waiting_bytes > full_bytes(self.options.memtable_bytes_max), Relaxed);
         self.refill_account(&sum);
-        self.update_record_limits(&sum.log_records);
-        let retain = self.options.log_retain_bytes;
-        self.log_share_bytes.store(retain / sum.logs.groups().max(1), Relaxed);
-        let log_bytes = sum.logs.total();
-        let mut line = log_limit(&sum.logs, retain);
-        let files_max = self.accounts.get().and_then(|accounts| accounts.journal.oversized());
-        if let Some(files_max) = files_max {
-            line = line.min(sum.logs.limit(permille(files_max, LOG_OF_FILES_PERMILLE)));
-        }
-        self.log_keep_bytes.store(line, Relaxed);
+        self.review_logs(&sum);
         let Some(accounts) = self.accounts.get() else { return };
-        accounts.metrics.log_bytes.set(i64::try_from(log_bytes).unwrap_or(i64::MAX));
+        accounts.metrics.log_bytes.set(i64::try_from(sum.log_bytes).unwrap_or(i64::MAX));
         let history_bytes = i64::try_from(self.history_usage.bytes()).unwrap_or(i64::MAX);
         accounts.metrics.watch_history_bytes.set(history_bytes);
         let stalled =
@@ -483,19 +472,6 @@ fn steady_ms(time: Time) -> i64 {
     (time.0 / 1_000_000).cast_signed()
 }
 
-fn permille(bytes: u64, permille: u64) -> u64 {
-    u64::try_from(u128::from(bytes) * u128::from(permille) / 1000).unwrap_or(u64::MAX)
-}
-
-/// The size to which logs are compacted because they are close to their `budget`, or else `u64::MAX`.
-fn log_limit(logs: &LogSizes, budget: u64) -> u64 {
-    if logs.total() > permille(budget, LOG_LIMIT_PERMILLE) {
-        logs.limit(permille(budget, LOG_TARGET_PERMILLE))
-    } else {
-        u64::MAX
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -534,23 +510,24 @@ mod tests {
     #[test]
     fn logs_over_the_budget_are_compacted_and_full_memtables_refuse_writes() {
         let shared = shared(2);
-        let logs = |sizes: [u64; 2]| {
-            let mut logs = LogSizes::default();
-            sizes.iter().for_each(|bytes| logs.count(*bytes));
-            logs
-        };
-        let load = LaneLoad { logs: logs([200; 2]), memtable_bytes: 150, ..LaneLoad::default() };
+        let load =
+            LaneLoad { groups: 2, log_bytes: 400, memtable_bytes: 150, ..LaneLoad::default() };
         shared.report(1, load);
         shared.report(0, load);
         let conditions = shared.conditions(Time(0), 0);
         assert_eq!((conditions.log_keep_bytes, conditions.log_share_bytes), (u64::MAX, 250));
         assert!(!conditions.is_memory_full && !shared.must_trim());
-        let logs = logs([200, 1200]);
-        shared.report(1, LaneLoad { logs, memtable_bytes: 151, ..load });
+
+        shared.report(1, LaneLoad { log_bytes: 501, memtable_bytes: 151, ..load });
         shared.report(0, load);
         let conditions = shared.conditions(Time(0), 0);
-        assert_eq!(conditions.log_keep_bytes, 200, "a quarter of eight tenths of 1,000");
         assert!(conditions.is_memory_full && shared.must_trim());
+        shared.log_retain_bytes.store(32 << 30, Relaxed);
+        shared.report(0, load);
+        assert_eq!(
+            (shared.conditions(Time(0), 0).log_share_bytes, shared.must_trim()),
+            (1 << 28, false)
+        );
     }
 
     #[test]

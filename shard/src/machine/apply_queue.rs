@@ -103,6 +103,8 @@ pub struct ApplyQueue {
     asked: Option<Bytes>,
     serial: u64,
     fetched: Fetched,
+    /// The rows of `fetched` that lack their values, and so may serve only the next command.
+    emptied: Vec<Bytes>,
     /// Some of `fetched` may be older than an applied command, and must not outlast the next wait.
     may_be_outdated: bool,
     /// Rows below the memtables that were read before the commands that need them were proposed.
@@ -124,6 +126,7 @@ impl ApplyQueue {
             asked: None,
             serial: 0,
             fetched: Fetched::new(),
+            emptied: Vec::new(),
             may_be_outdated: false,
             read_before: Fetched::new(),
             replay_bytes: 0,
@@ -254,7 +257,7 @@ impl ApplyQueue {
                 // Accumulate: rows that arrive in several reads must all be present in the end.
                 // They are still current, since nothing was applied after the first arrived.
                 self.fetched.extend(rows);
-                self.drop_expired_values();
+                self.drop_unneeded_values();
                 self.next_pause_ticks = 1;
             }
             Err(error) => {
@@ -267,19 +270,18 @@ impl ApplyQueue {
         }
     }
 
-    /// A removal of expired rows has hundreds of keys, and needs none of their strings.
-    fn drop_expired_values(&mut self) {
-        let next = self.queue.front().and_then(|next| next.command.as_ref());
-        let Some(Command { stamp_ms, change: Change::Write(Write::Reap { keys }), .. }) = next
-        else {
-            return;
-        };
+    /// A removal may have thousands of keys, and needs none of their strings.
+    fn drop_unneeded_values(&mut self) {
+        let next = self.queue.front().and_then(QueuedCommand::write);
+        let Some(Write::Reap { keys } | Write::Delete { keys }) = next else { return };
         for key in keys {
             if let Some(Some(row)) = self.fetched.get_mut(key)
                 && Kind::of(row.flags) == Kind::String
-                && row.is_expired(*stamp_ms)
+                && !row.value.is_empty()
+                && !is_lost(row)
             {
                 row.value = Bytes::new();
+                self.emptied.push(key.clone());
             }
         }
     }
@@ -356,6 +358,10 @@ impl ApplyQueue {
 
     fn done(&mut self, position: Position, outcome: Option<WriteOutcome>) -> ApplyStep {
         let applied = self.queue.pop_front().expect("the next one was just applied");
+        // The removal may have been refused, or have spared a row that was renewed.
+        for key in std::mem::take(&mut self.emptied) {
+            self.fetched.remove(&key);
+        }
         (self.one_by_one, self.asked, self.may_be_outdated) = (false, None, true);
         self.replay_bytes += applied.payload_bytes as u64;
         if applied.ends_entry {
@@ -428,5 +434,39 @@ mod tests {
         assert!(queue.queue.capacity() < 100, "room for {} commands", queue.queue.capacity());
         while !matches!(queue.step(&mut machine), ApplyStep::Idle) {}
         assert_eq!(queue.applied(), Position::new(10_000, 1));
+    }
+
+    #[test]
+    fn a_removal_holds_no_values_and_leaves_no_empty_row_to_later_commands() {
+        let (key, value) = (Bytes::from("key"), Bytes::from("value"));
+        for write in
+            [Write::Reap { keys: vec![key.clone()] }, Write::Delete { keys: vec![key.clone()] }]
+        {
+            let (mut queue, position) = (ApplyQueue::new(Position::default()), Position::new(1, 1));
+            let command = Some(Command {
+                origin: Default::default(),
+                stamp_ms: 1,
+                value_bytes_max: 9,
+                change: Change::Write(write),
+            });
+            queue.queue.push_back(QueuedCommand {
+                position,
+                part: 0,
+                ends_entry: true,
+                command,
+                payload_bytes: 0,
+            });
+            queue.parked = Some(1);
+            let row = flotilla_storage::store::Row {
+                version: 1,
+                flags: 0,
+                expires_at_ms: None,
+                value: value.clone(),
+            };
+            queue.fetched(1, Ok(Fetched::from_iter([(key.clone(), Some(row))])));
+            assert_eq!(queue.fetched[&key].as_ref().unwrap().value, "");
+            queue.done(position, None);
+            assert!(queue.fetched.is_empty());
+        }
     }
 }

@@ -19,6 +19,7 @@
 use super::locks::hash;
 use crate::collection::{Head, has_chores, has_due_chores};
 use bytes::Bytes;
+use flotilla_mutation::all::{Mutation, planted};
 use flotilla_storage::pages::{self, OWNER, PageId};
 use flotilla_storage::store::{Row, RowChange};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +32,9 @@ const CHORES_MAX: usize = 64;
 
 /// A collection with this many bytes in pages is indexed even beyond the limit.
 const LARGE_BYTES: u64 = 256 << 10;
+
+/// A round through all collections is worth its reads once 1/`DEAD_SHARE` of them may be dead.
+const DEAD_SHARE: u64 = 8;
 
 /// The bits of a collection id that follow its prefix.
 const SUFFIX_BITS: u32 = u128::BITS - u32::BITS;
@@ -93,6 +97,10 @@ pub(crate) struct HeadIndex {
     /// The shard's version after the last change that the index has seen.
     version: u64,
     has_missed: bool,
+    /// Set once a head has found no room: the second in which the first such head expires.
+    overflow_expiry: Option<u32>,
+    /// The keys that were written or deleted. Each can have ended one collection.
+    writes: u64,
 }
 
 impl HeadIndex {
@@ -103,7 +111,16 @@ impl HeadIndex {
 
     /// True if no collection can have died unsuspected until the shard's present `version`.
     pub(crate) fn is_complete(&self, version: u64) -> bool {
-        !self.has_missed && self.version == version
+        !self.has_missed && self.version == version && self.overflow_expiry.is_none()
+    }
+
+    /// True if the index is at worst full, and only a small share of the `living` collections can have died unsuspected.
+    pub(crate) fn misses_few(&self, version: u64, stamp_ms: u64, living: u32) -> bool {
+        let has_few_deaths = self.writes * DEAD_SHARE < living.into()
+            && self.overflow_expiry.is_none_or(|at| at > seconds(stamp_ms));
+        !self.has_missed
+            && self.version == version
+            && (has_few_deaths || planted(Mutation::TrustFullHeadIndex))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -147,6 +164,7 @@ impl HeadIndex {
             return;
         }
         let (hash, prefix) = (hash_of(key), row.and_then(pages::number_in).map(prefix_of));
+        self.writes += 1;
         self.written.take_if(|written| written.len() >= ENTRIES_MAX);
         if let Some(written) = &mut self.written {
             written.push(hash);
@@ -168,10 +186,11 @@ impl HeadIndex {
     }
 
     fn insert(&mut self, entry: (u32, u32), expiry_ms: Option<u64>, is_large: impl Fn() -> bool) {
+        let expiry = expiry_ms.map_or(u32::MAX, seconds);
         if self.heads.len() < ENTRIES_MAX || self.heads.contains_key(&entry) || is_large() {
-            self.heads.insert(entry, expiry_ms.map_or(u32::MAX, seconds));
+            self.heads.insert(entry, expiry);
         } else {
-            self.has_missed = true;
+            self.overflow_expiry = Some(self.overflow_expiry.map_or(expiry, |it| it.min(expiry)));
         }
     }
 

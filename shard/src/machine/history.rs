@@ -142,10 +142,19 @@ impl History {
         }
     }
 
-    /// The watches and newest changes of `range`, limited in size, for a checkpoint, a snapshot or
-    /// a handover.
+    /// The watches and newest changes of `range`, limited in size, for a handover.
     pub(crate) fn newest_of(&self, range: &KeyRange) -> History {
         History::of(self.tracks.iter().map(|track| track.newest_of(range)).collect())
+    }
+
+    /// All watches, but only the changes of values. Each flush and merge step writes the record again, and the other kinds
+    /// serve feeds that lag by milliseconds. One that lags behind a restart learns that it has missed changes.
+    pub(super) fn for_checkpoint(&self) -> History {
+        let recorded = |(track, kind): (&Track, WatchKind)| match kind {
+            WatchKind::Values => track.newest_of(&KeyRange::whole()),
+            _ => track.without_changes(),
+        };
+        History::of(self.tracks.iter().zip(WatchKind::ALL).map(recorded).collect())
     }
 
     /// Keeps only the watches and the changes within `ranges`, which are in key order.

@@ -264,7 +264,7 @@ impl Machine {
             history.absorb(self.history.newest_of(&handover.range), &handover.range);
             return history;
         }
-        self.history.newest_of(&KeyRange::whole())
+        self.history.for_checkpoint()
     }
 
     /// The members, with the index of their entry, as of the last applied entry; `None` if they

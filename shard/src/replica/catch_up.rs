@@ -5,7 +5,7 @@
 //!
 //! What is absent: the compaction itself, and the log during the transfer (`compaction`).
 
-use super::RecordLimits;
+use super::LogBudget;
 use super::log_size::LogSize;
 use crate::replica::effects::Now;
 use flotilla_raft::{Index, Raft, ReplicaId, Time};
@@ -47,12 +47,12 @@ impl CatchUps {
         now: &Now,
         raft: &Raft,
         log: &LogSize,
-        limits: &RecordLimits,
+        budget: &LogBudget,
     ) -> Option<Index> {
         let conditions = &now.conditions;
         // Well within the node's limits, the usual retention takes over.
         let covered_bytes = conditions.log_share_bytes.min(conditions.log_keep_bytes) / 2;
-        let covered_records = limits.share().min(limits.keep()) / 2;
+        let covered_records = budget.share_records() / 2;
         self.0.retain(|follower, it| {
             let Some(matched) = raft.acknowledged_by(*follower) else { return false };
             if matched > it.reached {
@@ -63,7 +63,7 @@ impl CatchUps {
             (lacking_bytes > covered_bytes || lacking_records > covered_records)
                 && lacking_bytes <= it.lacking_bytes_max
                 // Writes may merely have become smaller, which matters only beyond the node's limit.
-                && lacking_records <= it.lacking_records_max.max(limits.keep())
+                && (lacking_records <= it.lacking_records_max.max(budget.share_records()) || !budget.lacks_records())
                 && it.reached.0 >= log.base()
                 && now.time.since(it.reached_at) < STANDSTILL_MAX
                 && !conditions.is_disk_full

@@ -13,9 +13,6 @@
 //!   one: for a snapshot, or because of its age, a memtable is frozen only while no other one is being merged.
 //! * An entry is compacted only when this replica's checkpoint contains it, and never while a snapshot that ends before
 //!   it is being sent, or its receiver is catching up (`catch_up`).
-//! * A leader keeps the entries that its followers lack, and a follower keeps the newest ones in case it leads next.
-//!   The node limits the total in bytes and in journal records. Beyond a limit, the logs that are largest by its
-//!   measure are compacted to one size, and a follower that was unreachable for that long gets a snapshot.
 //!
 //! Invariants of snapshots:
 //!
@@ -25,30 +22,25 @@
 //!   crash in between, recovery finds the recorded intent and the rows, and recognizes that they match.
 //! * Writes that were proposed here at an index which the snapshot covers have an unknown outcome.
 //!
-//! What is absent: when to freeze (`lanes`), the checkpoint itself (`flotilla_storage`), the transfer of rows
+//! What is absent: how much log is kept (`retention`),
+//! when to freeze (`lanes`), the checkpoint itself (`flotilla_storage`), the transfer of rows
 //! (`snapshot`), and which follower needs a snapshot (`flotilla_raft`).
 
+use super::Replica;
 use super::catch_up::CatchUps;
-use super::{RecordLimits, Replica};
+use super::retention::COMPACTED_BYTES_MIN;
 use crate::descriptor::NodeId;
-use crate::format::{FORMAT_19, FORMAT_20, FORMAT_21};
+use crate::format::{FORMAT_19, FORMAT_20, FORMAT_21, FORMAT_22};
 use crate::machine::{Machine, ShardMeta};
 use crate::replica::effects::{Effects, Now, Observed, SnapshotOrder, refuse};
 use crate::request::Refusal;
 use crate::snapshot::{SnapshotEvent, TransferId};
 use bytes::Bytes;
 use flotilla_mutation::all::{Mutation, planted};
-use flotilla_raft::{self as raft, FollowerState, Index, Position, ReplicaId};
+use flotilla_raft::{self as raft, Index, Position, ReplicaId};
 use flotilla_storage::journal::{Change, ReadError, Write as JournalWrite};
 use flotilla_storage::store::Shard;
-use std::collections::BTreeSet;
-use std::sync::Arc;
-
-/// A follower keeps 1/`FOLLOWER_SHARE` of its share of the log budget, in case it becomes leader.
-const FOLLOWER_SHARE: u64 = 4;
-
-/// Compacting this many bytes is worth a journal record, however few entries they are.
-const COMPACTED_BYTES_MIN: u64 = 4 << 20;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A received snapshot that was accepted.
 #[derive(Clone, Copy)]
@@ -67,17 +59,19 @@ pub(super) struct SnapshotTransfers {
     /// kept.
     pinned: Option<Position>,
     /// Protects the log like `pinned` from the request for an export until the export's position is
-    /// known, which is at or after this position.
-    ordered_at: Option<Position>,
-    catch_ups: CatchUps,
+    /// known. That may take hours, so it follows the checkpoint before the last. Should the export
+    /// be older still, its follower needs a second snapshot.
+    ordered_at: Option<Index>,
+    pub(super) catch_ups: CatchUps,
+    /// The followers that the log no longer reaches, as long as they have acknowledged only this.
+    pub(super) given_up: BTreeMap<ReplicaId, Index>,
     incoming: Option<AcceptedSnapshot>,
 }
 
 impl SnapshotTransfers {
     /// The position after which the log must stay.
-    fn pinned(&self) -> Option<Index> {
-        let pins = [self.pinned, self.ordered_at].into_iter().flatten();
-        pins.map(|position| position.index).min()
+    pub(super) fn pinned(&self) -> Option<Index> {
+        self.pinned.map(|position| position.index).into_iter().chain(self.ordered_at).min()
     }
 
     fn ended(&mut self, to: ReplicaId) -> bool {
@@ -110,8 +104,7 @@ impl Replica {
             self.events.snapshot_begun(node, is_learner, effects);
         }
         if self.snapshots.ordered_at.is_none() && self.snapshots.pinned.is_none() {
-            let base = Position { index: self.checkpointed, term: raft::Term(0) };
-            self.snapshots.ordered_at = Some(base);
+            self.snapshots.ordered_at = Some(self.checkpointed);
         }
         let (group, to, term) = (self.group, (node, follower), self.raft.term());
         effects.snapshots.push(SnapshotOrder::Send { group, to, term });
@@ -120,6 +113,7 @@ impl Replica {
     /// Cancels all transfers: this replica does not lead (any more).
     pub(super) fn stop_sending(&mut self, effects: &mut Effects) {
         self.snapshots.catch_ups = CatchUps::default();
+        self.snapshots.given_up.clear();
         if !self.snapshots.sending.is_empty() {
             self.snapshots.sending.clear();
             self.snapshots.ordered_at = None;
@@ -140,6 +134,9 @@ impl Replica {
             }
             SnapshotEvent::Unpinned { .. } => {
                 self.snapshots.pinned = None;
+                // A transfer to a busy receiver has gone back into the queue.
+                self.snapshots.ordered_at =
+                    (!self.snapshots.sending.is_empty()).then_some(self.checkpointed);
                 self.compact(now, effects);
             }
             SnapshotEvent::Sent { to, position, .. } => {
@@ -147,6 +144,7 @@ impl Replica {
                     if let Some(node) = self.node_of(to) {
                         self.events.snapshot_installed(node, effects);
                     }
+                    self.snapshots.given_up.remove(&to);
                     self.raft.step(now.time, raft::Event::SnapshotSent { to, position });
                     if !planted(Mutation::CompactAfterSnapshot) {
                         self.snapshots.catch_ups.begin(now.time, to, position.index, &self.log);
@@ -330,6 +328,9 @@ impl Replica {
         if self.machine.format() >= FORMAT_21 {
             self.machine.shard().use_table_files();
         }
+        if self.machine.format() >= FORMAT_22 {
+            self.machine.shard().record_expiries();
+        }
         let frozen = self.machine.shard_mut().freeze(applied_at, meta, stamp_ms);
         self.frozen_through = applied.index;
         self.apply_queue.frozen();
@@ -380,72 +381,18 @@ impl Replica {
     }
 
     pub(super) fn checkpointed(&mut self, now: &Now, position: Position, effects: &mut Effects) {
+        if let Some(pin) = &mut self.snapshots.ordered_at
+            && position.index > self.checkpointed
+            && !planted(Mutation::PinLogOfQueuedSnapshot)
+        {
+            *pin = if planted(Mutation::PinLastCheckpoint) {
+                position.index
+            } else {
+                self.checkpointed
+            };
+        }
         self.checkpointed = self.checkpointed.max(position.index);
         self.compact(now, effects);
-    }
-
-    /// Makes the replica obey its node's limits on the number of journal records.
-    #[doc(hidden)]
-    pub fn attach_record_limits(&mut self, limits: Arc<RecordLimits>) {
-        self.record_limits = limits;
-    }
-
-    /// Tells a new replica in how many records the journal holds its log.
-    pub(crate) fn set_recovered_records(&mut self, records: u64) {
-        self.log.set_records(records);
-    }
-
-    /// True if the log has more bytes or more records than the node allows.
-    pub(super) fn has_too_much_log(&self, now: &Now) -> bool {
-        self.log.bytes() > now.conditions.log_keep_bytes
-            || self.log.records() > self.record_limits.keep()
-    }
-
-    /// Compacts entries that neither this replica needs nor, within the node's limits, its
-    /// followers.
-    pub(super) fn compact(&mut self, now: &Now, effects: &mut Effects) {
-        if self.is_replacing_rows() {
-            return;
-        }
-        let base = self.log.base();
-        if self.checkpointed.0 <= base {
-            return;
-        }
-        let conditions = now.conditions;
-        let mut through = self.unneeded(conditions.log_share_bytes);
-        let too_much = self.has_too_much_log(now);
-        if too_much {
-            let records = self.record_limits.keep();
-            through = through.max(self.log.through_to_keep(conditions.log_keep_bytes, records));
-        }
-        through = through.min(self.checkpointed.0);
-        for kept in [self.snapshots.pinned(), self.kept_for_catch_ups(now)].into_iter().flatten() {
-            through = through.min(kept.0);
-        }
-        let worth_it = through >= base + self.options.compact_entries_min
-            || self.log.bytes_through(through) >= COMPACTED_BYTES_MIN;
-        if through > base && (worth_it || too_much) {
-            self.compact_through(now, Index(through), effects);
-        }
-    }
-
-    /// The index after which followers that have installed a snapshot need the log.
-    pub(super) fn kept_for_catch_ups(&mut self, now: &Now) -> Option<Index> {
-        self.snapshots.catch_ups.review(now, &self.raft, &self.log, &self.record_limits)
-    }
-
-    /// The index through which no other replica needs this log, as far as is known here. On a
-    /// leader, all followers that are fed from the log have acknowledged it. A follower keeps the
-    /// newest entries in case it leads next.
-    fn unneeded(&self, log_share_bytes: u64) -> u64 {
-        if self.raft.role() != raft::Role::Leader {
-            let records = self.record_limits.share() / FOLLOWER_SHARE;
-            return self.log.through_to_keep(log_share_bytes / FOLLOWER_SHARE, records);
-        }
-        let status = self.raft.status();
-        let helped = |state| !matches!(state, FollowerState::Snapshot);
-        let followers = status.followers.iter().filter(|follower| helped(follower.state));
-        followers.map(|follower| follower.matched.0).min().unwrap_or(u64::MAX)
     }
 
     /// Compacts the log through an entry that followers cannot use, so that those that lack it get a snapshot.
@@ -456,7 +403,7 @@ impl Replica {
         }
     }
 
-    fn compact_through(&mut self, now: &Now, through: Index, effects: &mut Effects) {
+    pub(super) fn compact_through(&mut self, now: &Now, through: Index, effects: &mut Effects) {
         assert!(through <= self.checkpointed, "only checkpointed entries are compacted");
         assert!(
             self.snapshots.pinned().is_none_or(|pinned| through <= pinned),

@@ -8,15 +8,13 @@
 use crate::calls::{CallBatch, RunCalls};
 use crate::comparison::SliceScan;
 use crate::replica::effects::{Effects, Event, ExpiredScan, LogRead, RowRead, RowsUnread, answer};
+use crate::replica::reads::handover_pieces::paged_bytes;
 use crate::replica::reads::serve::{ColdRead, ColdReadOutcome};
 use crate::request::Refusal;
 use bytes::Bytes;
 use flotilla_raft::{self as raft, Index, Term};
 use flotilla_storage::journal::{JournalReader, LogEntry, ReadError};
-use flotilla_storage::store::{PageOptions, StoreError};
-
-/// The most bytes that one search for expired rows reads.
-const SCANNED_BYTES_MAX: usize = 256 << 10;
+use flotilla_storage::store::StoreError;
 
 impl LogRead {
     /// Reads the entries.
@@ -72,17 +70,11 @@ impl RowRead {
 }
 
 impl ExpiredScan {
-    /// Searches the first `rows_max` rows of the range.
+    /// Searches the next rows, and finds about `rows_max` expired ones at most.
     pub fn perform(self, rows_max: usize) -> Event {
         let ExpiredScan { group, view, range, now_ms } = self;
-        let bytes_max = SCANNED_BYTES_MAX;
-        let options = PageOptions { rows_max, bytes_max, reverse: false, keys_only: true };
-        match view.page_around_damage(&range, options) {
-            Ok(page) => {
-                let expired = page.rows.into_iter().filter(|(_, row)| row.is_expired(now_ms));
-                let keys = expired.map(|(key, _)| key).collect();
-                Event::Expired { keys, rest: page.more, damaged: None }
-            }
+        match view.find_expired(&range, now_ms, rows_max, paged_bytes) {
+            Ok((keys, rest)) => Event::Expired { keys, rest, damaged: None },
             Err(error) => {
                 let is_damage = matches!(error, StoreError::Corrupt { .. });
                 match is_damage {

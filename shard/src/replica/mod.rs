@@ -24,7 +24,7 @@
 //! | `handovers` | keys that move to or from a neighbour in a split or merge |
 //! | `adoption`, `preflush` | a split that passes tables instead of rows; the checkpoints before it |
 //! | `expiry`, `sweep`, `chores` | the shard's clock and expired rows; garbage collection of pages, and within collections |
-//! | `compaction`, `catch_up`, `log_size`, `record_limits` | checkpoints, log compaction, snapshots |
+//! | `compaction`, `retention`, `catch_up`, `log_size`, `log_budget` | checkpoints, log compaction, snapshots |
 //! | `membership` | membership changes, including forced recovery |
 //! | `read_clock` | the times by which a read judges expiry |
 //! | `quiescence` | idle groups that leave their heartbeats to the lane |
@@ -67,6 +67,7 @@ mod history_usage;
 mod jobs;
 mod lag;
 mod locks;
+mod log_budget;
 mod log_size;
 mod lost_files;
 mod membership;
@@ -77,7 +78,7 @@ mod quiescence;
 mod read_clock;
 mod read_points;
 pub mod reads;
-mod record_limits;
+mod retention;
 mod row_checks;
 mod start;
 mod sweep;
@@ -113,10 +114,10 @@ pub use consensus::Inspector;
 pub(crate) use history_usage::HistoryUsage;
 pub use locks::OverdueTransaction;
 #[doc(hidden)]
+pub use log_budget::LogBudget;
+#[doc(hidden)]
 pub use orphan_pins::OrphanPins;
 pub use read_clock::shift_ms;
-#[doc(hidden)]
-pub use record_limits::RecordLimits;
 pub use start::{ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES, ReplicaOptions, ReplicaStart};
 
 use adoption::Gifts;
@@ -174,7 +175,7 @@ pub struct Replica {
     /// The highest index that was frozen for a checkpoint.
     frozen_through: Index,
     log: LogSize,
-    record_limits: Arc<RecordLimits>,
+    log_budget: Arc<LogBudget>,
     /// The limit on the log in memory that was last passed to Raft.
     log_cache_bytes_max: u64,
     /// A leader proposes nothing for clients before it has applied this position: the end of its
@@ -255,7 +256,7 @@ impl Replica {
             checkpointed: applied.index,
             frozen_through: applied.index,
             log,
-            record_limits: Arc::default(),
+            log_budget: Arc::default(),
             log_cache_bytes_max: u64::MAX,
             settled_at: None,
             events: ReportedEvents::new(group, id),

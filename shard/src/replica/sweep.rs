@@ -31,6 +31,7 @@ use crate::command::{Claim, HandoverStep, Origin, Write};
 use crate::format::{FORMAT_20, Format};
 use crate::machine::{HeadIndex, LivingHead, Suspects};
 use crate::replica::effects::{DeadPages, Effects, Event, Now, PageScan};
+use crate::request::PAGE_PASSED_BYTES_MAX;
 use bytes::Bytes;
 use flotilla_raft::{Index, Time};
 use flotilla_storage::KeyRange;
@@ -52,7 +53,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// limits them to about a hundredth of a core.
 const REST_PER_COLLECTION: Duration = Duration::from_millis(1);
 
-/// With a complete index they are this many times further apart. They then only find what no write
+/// With an index that misses little they are this many times further apart. They then only find what no write
 /// points to, such as a legacy key whose new name has become free.
 const COMPLETE_REST_FACTOR: u32 = 100;
 
@@ -185,7 +186,10 @@ impl Replica {
             return true;
         };
         let rest = REST_PER_COLLECTION * last.living;
-        let rest = match index.is_complete(self.version()) {
+        let (version, stamp_ms) = self.version_and_time();
+        let needs_space = now.conditions.is_disk_scarce || now.conditions.is_disk_full;
+        let misses_few = !needs_space && index.misses_few(version, stamp_ms, last.living);
+        let rest = match index.is_complete(version) || misses_few {
             true => rest.max(self.options.sweep_interval).saturating_mul(COMPLETE_REST_FACTOR),
             false if now.conditions.is_disk_full => Duration::ZERO,
             false => rest,
@@ -377,12 +381,7 @@ fn find_dead(scan: &PageScan) -> Result<DeadPages, StoreError> {
     let PageScan { view, locks, in_transit, reserved, range, format, first, suspects, .. } = scan;
     let first_from = |id: u128| suspects.as_ref().map_or(Some(id), |it| it.first_from(id));
     let mut found = DeadPages { next: Some(*first), ..DeadPages::default() };
-    let options = |rows_max, keys_only| PageOptions {
-        rows_max,
-        bytes_max: usize::MAX,
-        reverse: false,
-        keys_only,
-    };
+    let mut bytes_left = PAGE_PASSED_BYTES_MAX as usize;
     for _ in 0..COLLECTIONS_MAX {
         let Some(collection) = found.next.take().and_then(first_from) else { break };
         let is_wanted = |key: &Bytes| {
@@ -424,11 +423,10 @@ fn find_dead(scan: &PageScan) -> Result<DeadPages, StoreError> {
             continue;
         }
         let room = PAGES_MAX - found.pages.len();
-        let dead =
-            view.collection_pages((PageId { page: OWNER + 1, ..id }, false), options(room, true));
-        let Some(dead) = unless_bad_block(dead)? else { continue };
-        found.pages.extend(dead.iter().map(|(id, _)| id.stored()));
-        if dead.len() == room {
+        let dead = dead_pages(view, id, room, &mut bytes_left);
+        let Some((dead, are_all)) = unless_bad_block(dead)? else { continue };
+        found.pages.extend(dead);
+        if !are_all {
             found.next = Some(id.collection);
             break;
         }
@@ -438,6 +436,27 @@ fn find_dead(scan: &PageScan) -> Result<DeadPages, StoreError> {
         }
     }
     Ok(found)
+}
+
+/// The first pages behind `owner`. True if there are no more, and room is left for the owner page.
+fn dead_pages(
+    view: &View,
+    owner: PageId,
+    room: usize,
+    bytes_left: &mut usize,
+) -> Result<(Vec<Bytes>, bool), StoreError> {
+    let (mut dead, mut page) = (Vec::new(), OWNER + 1);
+    while dead.len() < room && *bytes_left > 0 {
+        let options = PageOptions { rows_max: room - dead.len(), ..PageOptions::default() };
+        let rows = view.collection_pages((PageId { page, ..owner }, false), options)?;
+        *bytes_left = bytes_left.saturating_sub(rows.iter().map(|(_, row)| row.value.len()).sum());
+        dead.extend(rows.iter().map(|(id, _)| id.stored()));
+        match rows.last().and_then(|(last, _)| last.page.checked_add(1)) {
+            Some(next) => page = next,
+            None => return Ok((dead, rows.is_empty())),
+        }
+    }
+    Ok((dead, false))
 }
 
 fn unless_bad_block<T>(read: Result<T, StoreError>) -> Result<Option<T>, StoreError> {

@@ -5,7 +5,7 @@
 use super::Replica;
 use super::effects::Now;
 use crate::command::{Change, Command, Origin};
-use crate::format::{FORMAT_20, FORMAT_21, Format};
+use crate::format::{FORMAT_20, FORMAT_21, FORMAT_22, Format};
 use flotilla_raft::Term;
 
 /// A proposal to upgrade the shard's format. One per term is enough: a leader loses no entry of its
@@ -27,6 +27,9 @@ impl Replica {
         }
         if format >= FORMAT_21 {
             self.machine.shard().use_table_files();
+        }
+        if format >= FORMAT_22 {
+            self.machine.shard().record_expiries();
         }
         let proposing = Some(FormatProposal { term: self.raft.term(), format });
         let is_needed = self.machine.format() < format && self.proposed_format != proposing;

@@ -38,6 +38,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
+/// A page ends after passing this many stored bytes, whatever it returns, so that it is answered in time.
+pub(crate) const PAGE_PASSED_BYTES_MAX: u64 = 8 << 20;
+
 /// The destination of a reply.
 #[derive(Debug)]
 pub enum Reply {

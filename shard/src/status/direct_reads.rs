@@ -7,6 +7,7 @@
 //! Invariant: a direct read decides nothing. If a row may have expired, or cannot be read, the replica is asked.
 
 use crate::command::Entry;
+use crate::request::PAGE_PASSED_BYTES_MAX;
 use crate::request::{Answer, Operation};
 use arc_swap::ArcSwapOption;
 use flotilla_raft::Time;
@@ -84,7 +85,12 @@ impl ReadGrant {
             {
                 let (rows_max, bytes_max) = (rows_max as usize, usize::try_from(bytes_max).ok()?);
                 let options = PageOptions { rows_max, bytes_max, reverse, keys_only };
-                let page = self.rows.view().at(self.revealed_ms).page(range, options).ok()?;
+                let page = self
+                    .rows
+                    .view()
+                    .at(self.revealed_ms)
+                    .page_within(range, options, PAGE_PASSED_BYTES_MAX)
+                    .ok()?;
                 let mut rows = Vec::with_capacity(page.rows.len());
                 for (key, row) in page.rows {
                     rows.push((key, self.entry(row)?));

@@ -128,6 +128,8 @@ pub struct PublishedStatus {
     installing: AtomicBool,
     restoring: AtomicBool,
     handing_over: AtomicBool,
+    /// At its last compaction, the log kept entries for a follower that the other replicas have dropped.
+    pub(crate) has_needed_log: AtomicBool,
     /// About the stored bytes of the pages of collections, and the size of the shard when they were summed.
     pub(crate) page_bytes: AtomicU64,
     pages_summed_at: AtomicU64,
@@ -286,6 +288,11 @@ impl PublishedStatus {
         let places = raft.followers_below(due).filter_map(place);
         self.behind.store(places.fold(0, |bits, place| bits | (1 << (place % 64))), Relaxed);
         self.lag_entries.store(entries, Relaxed);
+    }
+
+    /// True if a lagging voter would need a snapshot from any other leader.
+    pub(crate) fn keeps_log_for_voter(&self) -> bool {
+        self.has_needed_log.load(Relaxed) && self.behind.load(Relaxed) != 0
     }
 
     /// The replica no longer votes, acknowledges or serves.

@@ -1,6 +1,6 @@
 //! A leader reads rows only when one may have expired, and misses none.
 
-use crate::common::{self, Group};
+use crate::common::Group;
 use crate::replica::key;
 use flotilla_shard::effects::Event;
 use flotilla_shard::*;
@@ -97,36 +97,45 @@ fn keys_that_return_from_a_handover_are_swept() {
     assert!(!stores(&mut group, 1, "z"));
 }
 
-/// A group with 32 MiB in 64 rows that never expire, after one pass that has removed `expired` rows.
-fn large_after_a_pass(expired: usize) -> Group {
+/// A group whose 48 MiB expire after half a minute. Some seconds ago, a small row has expired beside each large one.
+fn large() -> Group {
     let (mut group, _) = filled(1);
-    let value = "v".repeat(512 << 10);
-    for n in 0..64 {
-        group.answer(1, Operation::Write(common::put(&format!("k{n}"), &value))).unwrap();
+    for n in 0..96 {
+        put(&mut group, 1, &format!("{n:02}"), Expiry::After(10));
+        let (key, value, condition) =
+            (key(&format!("{n:02}x")), vec![0; 512 << 10].into(), Condition::Always);
+        let write = Write::Put {
+            key,
+            value,
+            condition,
+            return_previous: false,
+            expiry: Expiry::After(30_000),
+        };
+        group.answer(1, Operation::Write(write)).unwrap();
     }
-    (0..expired).for_each(|n| put(&mut group, 1, &format!("a{n}"), Expiry::After(10)));
-    group.pass(Duration::from_secs(2));
-    assert!(!stores(&mut group, 1, "a0"));
-    group.member(1).searches = 0;
-    put(&mut group, 1, "next", Expiry::After(10));
+    group.checkpoint(1);
+    group.pass(Duration::from_secs(5));
     group
 }
 
-#[test]
-fn a_trickle_of_expiries_does_not_keep_a_large_shard_reading() {
-    let mut group = large_after_a_pass(1);
-    group.pass(LONG);
-    assert_eq!(group.member(1).searches, 0);
-    group.pass(2 * LONG);
-    assert!(!stores(&mut group, 1, "next"));
+fn left(group: &mut Group) -> usize {
+    (0..96).filter(|n| stores(group, 1, &format!("{n:02}"))).count()
 }
 
 #[test]
-fn a_large_shard_does_not_rest_after_a_rich_pass_or_on_a_full_disk() {
-    for (expired, is_scarce, is_full) in [(16, false, false), (1, true, false), (1, false, true)] {
-        let mut group = large_after_a_pass(expired);
-        (group.conditions.is_disk_scarce, group.conditions.is_disk_full) = (is_scarce, is_full);
-        group.pass(LONG);
-        assert!(!stores(&mut group, 1, "next"), "{expired} {is_scarce} {is_full}");
+fn a_search_is_slow_while_little_has_expired_and_fast_once_much_has() {
+    let mut group = large();
+    assert!((70..85).contains(&left(&mut group)));
+    group.pass(Duration::from_secs(35));
+    assert!((0..96).all(|n| !stores(&mut group, 1, &format!("{n:02}x"))));
+}
+
+#[test]
+fn a_search_does_not_rest_on_a_scarce_disk() {
+    for state in [(true, false), (false, true)] {
+        let mut group = large();
+        (group.conditions.is_disk_scarce, group.conditions.is_disk_full) = state;
+        group.pass(Duration::from_secs(10));
+        assert_eq!(left(&mut group), 0, "{state:?}");
     }
 }

@@ -130,7 +130,7 @@ fn followers_apply_nothing_while_memory_is_full_and_lose_nothing() {
 #[test]
 fn followers_without_room_in_memory_and_log_get_entries_again_later() {
     refuse_entries_until_memory_is_free(|group| group.conditions.log_keep_bytes = 0);
-    refuse_entries_until_memory_is_free(|group| group.record_limits.set(0, 0));
+    refuse_entries_until_memory_is_free(|group| group.log_budget.review([1; 2], 1, [0; 2]));
 }
 
 fn refuse_entries_until_memory_is_free(limit_log: fn(&mut Group)) {
@@ -224,7 +224,7 @@ fn queued_writes_are_refused_when_the_leadership_ends() {
     assert!(matches!(reported, Err(Refusal::NotLeader { .. })), "{reported:?}");
 }
 
-/// The node's budget for logs is shared: the largest logs are compacted to one size.
+/// A program that drives replicas itself may limit each log.
 #[test]
 fn a_log_is_compacted_to_its_share_of_the_budget() {
     let mut group = Group::new(3);

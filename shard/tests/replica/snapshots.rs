@@ -408,7 +408,7 @@ pub fn write_and_trim(group: &mut Group, leader: u64, count: u64) -> u64 {
         assert!(group.answer(leader, Operation::Write(put("load", &"v".repeat(1000)))).is_ok());
     }
     group.checkpoint(leader);
-    group.event(leader, Event::Trim);
+    group.trim(leader);
     group.settle();
     group.member(leader).journal.base()
 }
@@ -463,4 +463,29 @@ fn a_leader_waits_two_minutes_for_a_follower_that_needs_the_log_behind_its_snaps
         group.pass(Duration::from_millis(500));
         assert_eq!(group.member(leader).replica.status().role() == Role::Leader, is_awaited);
     }
+}
+
+#[test]
+fn a_follower_catches_up_although_two_checkpoints_fall_between_an_export_and_its_pin() {
+    let mut group = Group::new(3);
+    let (leader, absent) = beyond_the_log(&mut group);
+    (group.cut, group.orders_held) = (Vec::new(), true);
+    group.pass(Duration::from_millis(500));
+    let Some((_, SnapshotOrder::Send { to: (_, to), term, .. })) = group.orders.pop_front() else {
+        panic!("no snapshot was ordered")
+    };
+    let position = Position { index: Index(applied(&mut group, leader)), term };
+    write_and_trim(&mut group, leader, 20);
+    assert!(write_and_trim(&mut group, leader, 20) > position.index.0);
+    for event in [
+        SnapshotEvent::Pinned { group: GROUP, position },
+        SnapshotEvent::Sent { group: GROUP, to, position },
+        SnapshotEvent::Unpinned { group: GROUP },
+    ] {
+        group.event(leader, Event::Snapshot(Box::new(event)));
+        write_and_trim(&mut group, leader, 1);
+    }
+    group.orders_held = false;
+    group.pass(Duration::from_secs(2));
+    assert_eq!(applied(&mut group, absent), applied(&mut group, leader));
 }

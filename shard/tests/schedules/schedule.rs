@@ -112,7 +112,7 @@ impl Schedule {
             group.conditions.log_keep_bytes = 200 + random.below(3000);
         }
         if seed.is_multiple_of(3) {
-            group.record_limits.set(seed % 101, seed % 31);
+            group.records_max = seed % 31;
         }
         Schedule {
             group,
@@ -237,7 +237,7 @@ impl Schedule {
         }
         if self.random.one_in(200) {
             let n = self.any_node();
-            self.group.event(n, Event::Trim);
+            self.group.trim(n);
         }
         let mut arrived = self.arrivals();
         for n in 1..=self.size {

@@ -16,7 +16,7 @@ use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::machine::sessions::SessionTable;
 use flotilla_shard::raft::{HardState, Index, Term};
 use flotilla_shard::{
-    Descriptor, FORMAT_21, FORMAT_OLDEST, FORMAT_WITH_USERS, Format, KeyRange, NodeId,
+    Descriptor, FORMAT_21, FORMAT_22, FORMAT_OLDEST, FORMAT_WITH_USERS, Format, KeyRange, NodeId,
 };
 use flotilla_storage::fs::{FileSystem, RealFs};
 use flotilla_storage::journal::{Change, Journal, JournalOptions, Write};
@@ -120,6 +120,9 @@ impl NewDirectory {
         }
         if self.format >= FORMAT_21 {
             self.checkpointer.store().use_table_files();
+        }
+        if self.format >= FORMAT_22 {
+            self.checkpointer.store().record_expiries();
         }
         // A shard that stays as it was keeps its clock, by which its sessions and watches are timed too.
         let keeps_clock = self.shards[0].range == shard.range && clock.can_go_on();

@@ -50,6 +50,9 @@ pub enum Network {
     },
 }
 
+/// The default of `log_retain_bytes`. Only this value grows with the data, since [`NodeOptions`] can take no further field.
+pub(crate) const LOG_RETAIN_BYTES_GROWING: u64 = 1 << 30;
+
 /// Options of one node.
 pub struct NodeOptions {
     /// The node's id in its cluster, at least 1.
@@ -192,7 +195,7 @@ impl NodeOptions {
             disk_stall_max: Duration::from_secs(1),
             slow_after: flotilla_shard::diagnosis::SLOW_AFTER,
             log_keys: false,
-            log_retain_bytes: 1 << 30,
+            log_retain_bytes: LOG_RETAIN_BYTES_GROWING,
             snapshot_bytes_per_second: 64 << 20,
             verify_interval: Duration::from_secs(7 * 24 * 60 * 60),
             verify_bytes_per_second: 16 << 20,
@@ -317,13 +320,14 @@ impl Builder {
     }
 
     /// Sets how much log a node keeps for followers that lag behind, over all its shards. Followers that
-    /// need older entries get a snapshot. Default: 1 GiB.
+    /// need older entries get a snapshot. Default: 1 GiB, or 1/128 of the node's data if that is more, up to
+    /// 8 GiB and a quarter of the free disk.
     ///
     /// The log's index is in memory, so a node also keeps only about 4,000 batches of writes for each MiB
     /// of [`cache_bytes`](Builder::cache_bytes), which [`memory_bytes`](Builder::memory_bytes) lowers, and
     /// 1,000 for each shard. A cache below 4 MiB counts as 4 MiB.
     pub fn log_retain_bytes(mut self, bytes: u64) -> Builder {
-        self.options.log_retain_bytes = bytes;
+        self.options.log_retain_bytes = bytes - u64::from(bytes == LOG_RETAIN_BYTES_GROWING);
         self
     }
 

@@ -16,6 +16,7 @@ pub(crate) mod disk_forecast;
 pub(crate) mod disk_monitor;
 pub(crate) mod disk_speed;
 pub(crate) mod lists;
+pub(crate) mod log_growth;
 pub(crate) mod losses;
 pub(crate) mod needed_files;
 mod node_file;

@@ -26,6 +26,7 @@ use crate::data::directory::{Directory, JOURNAL, STORE};
 use crate::data::disk_forecast::with_forecast;
 use crate::data::disk_monitor::{self, DiskMetrics, DiskMonitor, DiskOptions, StoreRoom};
 use crate::data::lists;
+use crate::data::log_growth;
 use crate::data::needed_files::NeededFiles;
 use crate::error::Error;
 use crate::health::HealthSource;
@@ -110,7 +111,8 @@ pub(super) async fn assemble(
     let ((fatal_sender, fatal), room) = (fatal_errors(&lanes), StoreRoom::new());
     let (to_journal, to_store) = completions(&lanes, &room);
     let (reader, syncs) = (journal.reader(), metrics.journal.clone());
-    let (handle, journal) = JournalThread::start(journal, to_journal, metrics.journal);
+    let (handle, journal) =
+        JournalThread::start(log_growth::prepare(journal, &options), to_journal, metrics.journal);
     let checkpointer = start_checkpointer(&store, to_store)?;
     let pool = start_read_pool(&options, limits, &bootstrap, metrics.store)?;
 
@@ -570,6 +572,7 @@ fn watch_disk(
         room,
         options.disk_reserve_bytes,
     );
+    let probe = log_growth::watch(probe, options, lanes.clone(), journal.clone(), store.clone());
     let diagnosis = lanes.diagnosis().clone();
     DiskMonitor::start(
         disk_options,

@@ -164,10 +164,12 @@ fn look(state: &PlacementState, preference: &LeaderPreference, reports: &Reports
     let (changes, shards) = (&state.changes, state.lanes.leaderships());
     let mut available = BTreeSet::from([changes.me]);
     available.extend(changes.others.get().iter().filter(|it| changes.transport.is_connected(**it)));
-    let planned = changes.others.led_by_plan(|node| available.contains(&node));
+    let mut planned = changes.others.led_by_plan(|node| available.contains(&node));
     if !state.has_layout() {
         return by_default_leader(&shards, &planned);
     }
+    // An even count is not worth a snapshot.
+    planned.extend(state.lanes.with_needed_logs());
     // A draining node is about to lose its replicas.
     available = changes.known().usable().filter(|node| available.contains(node)).collect();
     // Peers may also lead shards that have no replica here. A report of a leader that does not
@@ -195,11 +197,11 @@ fn by_count(
     shard: &Leadership,
     mut candidates: Vec<NodeId>,
     led: &BTreeMap<NodeId, usize>,
-    is_planned: bool,
+    should_stay: bool,
 ) -> Shard {
     let led = |node: &NodeId| led.get(node).copied().unwrap_or(0);
     if let Some(leader) = shard.leader.filter(|leader| candidates.contains(leader)) {
-        candidates.retain(|node| !is_planned && led(node) + 2 <= led(&leader));
+        candidates.retain(|node| !should_stay && led(node) + 2 <= led(&leader));
     }
     candidates.sort_by_key(led);
     Shard { group: shard.group, leader: shard.leader, heirs: candidates }

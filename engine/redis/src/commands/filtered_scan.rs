@@ -6,7 +6,7 @@
 //!   user's visible keys and patterns. So a reply is the same with and without hidden keys.
 //! * The exception is a read that runs out of time within a long run of hidden keys. Its position
 //!   is the prefix that at least [`RUN_MIN`] of them share, plus one byte. Likewise after
-//!   [`PAGES_MIN`] pages without progress, as over many empty shards: the position then differs
+//!   pages without progress, as over many empty shards or large hidden values: the position then differs
 //!   from the start in its last byte only.
 //!
 //! What is absent: the commands (`keyspace`, `range`).
@@ -24,8 +24,9 @@ use std::time::Instant;
 /// position reveals little about them.
 const RUN_MIN: u32 = 10_000;
 
-/// A read that has found no position to continue from may stop only after this many pages.
-const PAGES_MIN: u32 = 64;
+/// A read that has found no position to continue from may stop only after this many pages. One slow page may
+/// merely have waited for a leader.
+const PAGES_MIN: u32 = 2;
 
 /// A page requests one extra row for each hidden key seen so far, up to this many.
 const EXTRA_ROWS_MAX: u32 = 4096;
@@ -90,7 +91,8 @@ fn shortest_between(first: &[u8], last: &Bytes) -> Option<Bytes> {
     (first < &last[..]).then(|| last.slice(..=shared))
 }
 
-fn halfway_to(deadline: Instant) -> Instant {
+/// After this time a scan answers with what it has.
+pub fn halfway_to(deadline: Instant) -> Instant {
     Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2
 }
 

@@ -3,7 +3,9 @@
 use super::answer::CompoundAnswer;
 use super::arguments::integer;
 use super::command::{Command, NO_KEYS, commands};
-use super::filtered_scan::{FilteredPage, read_filtered, restrict_ranges, restricted_user};
+use super::filtered_scan::{
+    FilteredPage, halfway_to, read_filtered, restrict_ranges, restricted_user,
+};
 use super::partial::{missing_shards_error, unavailable_shard};
 use super::plan::{CallAction, Compound, KeysForm, Plan, Scan, Viewer};
 use crate::acl::User;
@@ -45,6 +47,9 @@ const RANDOM_TRIES: u32 = 16;
 
 /// Maximum number of refinements of `RANDOMKEY`, each by one more byte of the keys.
 const RANDOM_DEPTH: u32 = 64;
+
+/// One refinement of `RANDOMKEY` lists keys for at most this part of the time that is left.
+const RANDOM_TIME_PARTS: u32 = 32;
 
 /// The rows of the command table for this family. [`commands!`] explains the columns.
 pub const COMMANDS: &[Command] = commands! {
@@ -183,9 +188,10 @@ async fn read_all<B: Backend>(
     mut rows_max: u32,
     deadline: Instant,
 ) -> Result<FilteredPage, CommandError> {
-    let (mut rows, mut pages) = (Vec::new(), 0);
+    let (mut rows, mut pages, late) = (Vec::new(), 0, halfway_to(deadline));
     while rows_max > 0
         && pages < SCAN_PAGES_MAX
+        && (pages == 0 || Instant::now() < late)
         && let Some(range) = ranges.take(false)
     {
         let (found, rest) = page_of_rows(context, range, None, rows_max, false, deadline).await?;
@@ -327,10 +333,13 @@ async fn some_keys<B: Backend>(
     reverse: bool,
     deadline: Instant,
 ) -> Result<(Vec<Bytes>, bool), CommandError> {
+    // Listing keys reads their values, which may be large.
+    let late =
+        Instant::now() + deadline.saturating_duration_since(Instant::now()) / RANDOM_TIME_PARTS;
     let mut keys = Vec::new();
     while let Some(range) = ranges.take(reverse) {
         let missing = keys_max - keys.len() as u32;
-        if missing == 0 {
+        if missing == 0 || !keys.is_empty() && Instant::now() > late {
             return Ok((keys, false));
         }
         let (found, rest) = page_of_keys(context, range, user, missing, reverse, deadline).await?;
@@ -349,7 +358,7 @@ async fn random_key<B: Backend>(
     deadline: Instant,
 ) -> Result<CompoundAnswer, CommandError> {
     let mut range = KeyRange::whole();
-    let mut chosen = None;
+    let (mut chosen, late) = (None, halfway_to(deadline));
     for _ in 0..RANDOM_DEPTH {
         let ask = |range, keys_max, reverse| {
             let ranges = restrict_ranges(database.clip(range), database, user);
@@ -377,7 +386,7 @@ async fn random_key<B: Backend>(
         let prefix = key.get(..=shared).map(<[u8]>::to_vec);
         chosen = Some(key);
         // Without another byte, this key is the common prefix of all others.
-        let Some(prefix) = prefix else { break };
+        let Some(prefix) = prefix.filter(|_| Instant::now() < late) else { break };
         range = KeyRange::prefix(prefix);
     }
     Ok(CompoundAnswer::Key(chosen.map(|key| database.shown(key))))

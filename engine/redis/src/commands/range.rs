@@ -119,10 +119,11 @@ pub async fn run_range<B: Backend>(
     let mut missing = None;
     let mut rows = Vec::new();
     let mut bytes_left = BYTES_MAX;
-    let mut pages = 0;
+    let (mut pages, late) = (0, super::filtered_scan::halfway_to(deadline));
     while rows_max > 0
         && bytes_left > 0
         && pages < PAGES_MAX
+        && (pages == 0 || Instant::now() < late)
         && let Some(range) = ranges.take(false)
     {
         let bytes_max = bytes_left as u64;

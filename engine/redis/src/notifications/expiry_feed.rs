@@ -26,6 +26,9 @@ const PACE: Duration = Duration::from_millis(25);
 /// shards a Raft log entry.
 const CHECK_PAUSE: Duration = Duration::from_millis(10);
 
+/// So many of the largest values are read within the timeout.
+const CHECK_KEYS_MIN: usize = 32;
+
 /// A scan for expiry times begins at least this long before the horizon of the timers.
 const SCAN_LEAD: Duration = Duration::from_secs(10);
 
@@ -48,6 +51,8 @@ struct Feed<'a> {
     timers: Timers,
     /// The earliest time for the next check of due keys.
     check_at: Instant,
+    /// A check reads the values too, so it takes fewer keys after a timeout.
+    check_keys: usize,
     /// The range that the current scan has not reached yet, and when the scan began.
     scan: Option<(KeyRange, Instant)>,
     /// The earliest time for the next scan.
@@ -65,7 +70,18 @@ impl<'a> Feed<'a> {
         let now = Instant::now();
         let timers = Timers::new(now, TIMERS_BYTES_MAX);
         let (check_at, scan, scan_at, scan_lead) = (now, None, now, SCAN_LEAD);
-        Feed { router, hub, subscriptions, changes, timers, check_at, scan, scan_at, scan_lead }
+        Feed {
+            router,
+            hub,
+            subscriptions,
+            changes,
+            timers,
+            check_at,
+            check_keys: TURN_KEYS,
+            scan,
+            scan_at,
+            scan_lead,
+        }
     }
 
     /// Returns when the feed is no longer needed, or has missed changes.
@@ -130,10 +146,16 @@ impl<'a> Feed<'a> {
         if now < self.check_at || self.timers.next_due().is_none_or(|due| now < due) {
             return;
         }
-        let keys = self.timers.take_due(now, TURN_KEYS);
-        self.check_at = if keys.len() < TURN_KEYS { now + CHECK_PAUSE } else { now };
+        let keys = self.timers.take_due(now, self.check_keys);
+        self.check_at = if keys.len() < self.check_keys { now + CHECK_PAUSE } else { now };
         let seen = self.changes.seen();
         let statuses = statuses(self.router, keys, &seen, now + TIMEOUT).await;
+        let keys = match now.elapsed() {
+            took if took >= TIMEOUT => self.check_keys / 4,
+            took if took < TIMEOUT / 4 => self.check_keys * 2,
+            _ => self.check_keys,
+        };
+        self.check_keys = keys.clamp(CHECK_KEYS_MIN, TURN_KEYS);
         let (now, mut gone) = (Instant::now(), Vec::new());
         let classes = self.hub.setting.classes();
         for (key, status) in statuses {

@@ -23,7 +23,8 @@ use super::values::{Given, KEYS, Settings};
 use flotilla_engine::host::Owner;
 use flotilla_engine::{ClockDrift, ReadMode};
 
-/// The one key whose default value means something else when it is written down.
+/// The keys whose default values mean something else when they are written down.
+const LOG_RETAIN: &str = "storage.log_retain";
 const SPLIT_BYTES: &str = "placement.split_bytes";
 
 /// The inputs of [`load`] in ascending order of precedence; the defaults come before all of them.
@@ -120,6 +121,7 @@ pub fn load(layers: &Layers) -> Result<Loaded, SettingsError> {
         settings.data_dir = path;
         notes.extend(note);
     }
+    settings.storage.log_retain_given = Given(given.values.contains_key(LOG_RETAIN));
     settings.placement.split_bytes_given = Given(given.values.contains_key(SPLIT_BYTES));
     notes.extend(quoted_keys(&settings.split_at));
     notes.extend(low_drift(&settings));
@@ -357,7 +359,8 @@ impl Loaded {
                 text.push_str(&format!("\n[{table}]\n"));
                 section = table;
             }
-            let grows = key == SPLIT_BYTES && !self.settings.placement.is_split_bytes_set();
+            let grows = key == SPLIT_BYTES && !self.settings.placement.is_split_bytes_set()
+                || key == LOG_RETAIN && !self.settings.storage.is_log_retain_set();
             let note =
                 if grows { "; grows with the data unless this line is in a file" } else { "" };
             let line = match value {

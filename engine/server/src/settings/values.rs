@@ -175,6 +175,9 @@ pub struct StorageSettings {
     /// Log that all shards together keep for followers that lag behind. Followers that need older entries
     /// get a snapshot.
     pub log_retain: Size,
+    /// Whether `log_retain` was given. It then does not grow with the data.
+    #[serde(skip)]
+    pub(super) log_retain_given: Given,
     /// Bandwidth limit for sending snapshots, in bytes per second.
     pub snapshot_rate: Size,
     /// How often the replicas of all shards are compared. 0 turns that off. The same on all nodes.
@@ -413,6 +416,7 @@ impl Default for StorageSettings {
             disk_reserve: Size::bytes(engine.disk_reserve_bytes),
             disk_stall_max: engine.disk_stall_max,
             log_retain: Size::bytes(engine.log_retain_bytes),
+            log_retain_given: Given(false),
             snapshot_rate: Size::bytes(engine.snapshot_bytes_per_second),
             verify_interval: engine.verify_interval,
             verify_rate: Size::bytes(engine.verify_bytes_per_second),
@@ -435,6 +439,12 @@ impl Default for PlacementSettings {
             merge_after: engine.placement.merge_after,
             replace_after: engine.placement.replace_after,
         }
+    }
+}
+
+impl StorageSettings {
+    pub(super) fn is_log_retain_set(&self) -> bool {
+        self.log_retain_given.0 || self.log_retain != StorageSettings::default().log_retain
     }
 }
 
@@ -510,7 +520,6 @@ impl Settings {
             .value_bytes_max(self.limits.value_bytes_max.get())
             .disk_reserve_bytes(self.storage.disk_reserve.get())
             .disk_stall_max(self.storage.disk_stall_max)
-            .log_retain_bytes(self.storage.log_retain.get())
             .snapshot_bytes_per_second(self.storage.snapshot_rate.get())
             .verify_interval(self.storage.verify_interval)
             .verify_bytes_per_second(self.storage.verify_rate.get())
@@ -529,6 +538,9 @@ impl Settings {
             .upgrade_after(self.upgrade_after)
             .accept_data_loss(self.storage.accept_data_loss)
             .accept_old_copies(self.storage.accept_old_copies);
+        if self.storage.is_log_retain_set() {
+            builder = builder.log_retain_bytes(self.storage.log_retain.get());
+        }
         if self.placement.is_split_bytes_set() {
             builder = builder.split_bytes(self.placement.split_bytes.get());
         }

@@ -403,7 +403,7 @@ impl Lane {
         let mut replica = Replica::new(start, self.now());
         replica.attach_liveness(self.liveness.clone());
         replica.attach_history_usage(self.shared.history_usage.clone());
-        replica.attach_record_limits(self.shared.record_limits.clone());
+        replica.attach_log_budget(self.shared.log_budget.clone());
         replica.attach_orphan_pins(self.orphan_pins.clone());
         replica.attach_account(self.shared.write_account());
         replica.attach_disk(self.shared.file_losses.clone(), self.shared.is_disk_shared.clone());

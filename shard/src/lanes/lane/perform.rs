@@ -38,7 +38,7 @@ const ROW_READ_PART: u64 = 8;
 const LONG_ROW_PART: u64 = 128;
 
 /// The most rows that one search for expired rows reads.
-const SCANNED_ROWS_MAX: usize = 512;
+const SCANNED_ROWS_MAX: usize = 2048;
 
 /// The delay before a retry, for a read that was deferred for too long.
 const RETRY_AFTER: Duration = Duration::from_millis(50);

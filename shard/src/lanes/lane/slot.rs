@@ -9,10 +9,11 @@ use crate::lanes::lane::elections::Urgency;
 use crate::lanes::lane::tick::{FREEZE_ROUNDS_MAX, FreezePlan};
 use crate::lanes::load::ReplicaLoad;
 use crate::replica::effects::{Conditions, Now};
-use crate::replica::{RecordLimits, Replica};
+use crate::replica::{LogBudget, Replica};
 use crate::status::{PublishedStatus, Role};
 use actix::Addr;
 use flotilla_raft::Time;
+use flotilla_storage::GroupId;
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,6 +28,7 @@ const CAMPAIGN_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A lane's entry for one group.
 pub(crate) struct GroupSlot {
+    group: GroupId,
     pub(super) address: RefCell<Option<Addr<ReplicaActor>>>,
     pub(super) postponed: RefCell<PostponedEvents>,
     next_tick: Cell<Time>,
@@ -63,6 +65,7 @@ impl GroupSlot {
     pub(super) fn new(replica: &Replica, now: &Now, freeze_round: u64, place: usize) -> GroupSlot {
         let campaign_at = if replica.is_preferred() { now.time } else { Time::NEVER };
         GroupSlot {
+            group: replica.group(),
             address: RefCell::new(None),
             postponed: RefCell::new(PostponedEvents::new(replica.group())),
             next_tick: Cell::new(replica.next_tick()),
@@ -215,12 +218,8 @@ impl GroupSlot {
 
     /// True if the replica has a memtable to freeze or a log over the limits. Other replicas are
     /// skipped by rounds of freezes and by log trimming.
-    pub(super) fn needs_freeze_or_trim(
-        &self,
-        conditions: &Conditions,
-        limits: &RecordLimits,
-    ) -> bool {
-        self.wants_to_freeze.get() || self.must_trim(conditions, limits)
+    pub(super) fn needs_freeze_or_trim(&self, conditions: &Conditions, budget: &LogBudget) -> bool {
+        self.wants_to_freeze.get() || self.must_trim(conditions, budget)
     }
 
     /// Decides whether the replica freezes its memtable now, and if so records the time of the
@@ -238,10 +237,9 @@ impl GroupSlot {
         freezes
     }
 
-    /// True if the replica holds more log than it may, in the journal or in memory.
-    pub(super) fn must_trim(&self, conditions: &Conditions, limits: &RecordLimits) -> bool {
-        self.held().log_bytes > conditions.log_keep_bytes
-            || self.held().log_records > limits.keep()
+    /// True if the replica may hold more log than the node can afford, in the journal or in memory.
+    pub(super) fn must_trim(&self, conditions: &Conditions, budget: &LogBudget) -> bool {
+        budget.awaits(self.group, self.held().log_bytes)
             || self.held().log_cache_bytes > conditions.log_cache_bytes_max
     }
 

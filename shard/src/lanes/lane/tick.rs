@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use tokio::time::MissedTickBehavior;
 
 /// How often groups are asked to compact their logs while these are too large.
-const TRIM_INTERVAL: Duration = Duration::from_millis(500);
+const TRIM_INTERVAL: Duration = Duration::from_millis(250);
 
 /// After a request on any lane, no tick is skipped for this long, because ticks pace admission and
 /// writes.
@@ -122,7 +122,7 @@ impl Lane {
         let (slots, now) = (self.slots.borrow(), visit.now.time);
         if visit.concerns_all() {
             let holding = slots.iter().filter(|(_, slot)| {
-                slot.needs_freeze_or_trim(&visit.now.conditions, &self.shared.record_limits)
+                slot.needs_freeze_or_trim(&visit.now.conditions, &self.shared.log_budget)
             });
             groups.extend(holding.map(|(group, _)| *group));
         }
@@ -170,10 +170,7 @@ impl Lane {
         push(slot.should_campaign(now.time), Event::Raft(raft::Event::Campaign));
         push(slot.is_due(&now) || visit.woken.binary_search(&group).is_ok(), Event::Tick);
         push(freezes, Event::Freeze);
-        push(
-            visit.trim && slot.must_trim(&now.conditions, &self.shared.record_limits),
-            Event::Trim,
-        );
+        push(visit.trim && slot.must_trim(&now.conditions, &self.shared.log_budget), Event::Trim);
         push(visit.reap == Some(group), Event::Reap);
         if events.is_empty() && !slot.is_late(now.time, heartbeat) {
             self.schedule(slot, &now);

@@ -13,6 +13,7 @@ use crate::collection::Kind;
 use crate::command::{Changes, Entry, Happened, KeyChange, Seen, WatchKind};
 use crate::format::{FORMAT_21, Format};
 use bytes::{Bytes, BytesMut};
+use flotilla_mutation::all::{Mutation, planted};
 use flotilla_storage::store::RowChange;
 use flotilla_storage::{KeyRange, pages};
 use std::collections::VecDeque;
@@ -316,6 +317,15 @@ impl Track {
         }
         changes.for_each(|change| part.raise_floors(change));
         part
+    }
+
+    /// The spans, with floors that admit the loss of all changes.
+    pub(super) fn without_changes(&self) -> Track {
+        let mut track = Track { spans: self.spans.clone(), ..Track::default() };
+        if !planted(Mutation::OmitChangesSilently) {
+            self.changes.iter().for_each(|change| track.raise_floors(change));
+        }
+        track
     }
 
     fn spans_in(&self, range: &KeyRange) -> impl Iterator<Item = Span> {

@@ -3,7 +3,7 @@
 //! | file or folder | subject |
 //! | --- | --- |
 //! | `log_clock` | the shard's clock, which timestamps log entries |
-//! | `pacing` | how often a large shard is searched |
+//! | `pacing` | how fast a large shard is searched |
 //!
 //! Invariants:
 //!
@@ -33,9 +33,10 @@ use crate::request::{DISSOLVED, Operation};
 use bytes::Bytes;
 use flotilla_mutation::all::{Mutation, planted};
 use flotilla_raft::{Index, Time};
-use flotilla_storage::store::MetExpiries;
+use flotilla_storage::store::ExpirySearch;
 use flotilla_storage::{KeyRange, pages};
 use log_clock::LogClock;
+use pacing::Pacing;
 use std::time::Duration;
 
 /// A leader that does not know the shard's clock waits at most this long for the wall clocks to be
@@ -77,14 +78,12 @@ pub(super) struct ExpiryState {
     /// The keys that the next search starts with; `None`: the whole shard.
     pub(super) rest: Option<KeyRange>,
     found: usize,
-    /// The expiry times that the running search has met.
-    met: MetExpiries,
+    search: ExpirySearch,
     /// The log index of the last proposed removal.
     removed_at: Index,
     /// The end of the pause after a search; `None`: there is no pause.
     search_at: Option<Time>,
-    /// No pass begins before this time, unless the disk is nearly full.
-    paced_until: Time,
+    pacing: Pacing,
     /// When the first expiry calls for a search, if that lies ahead.
     needed_at: Option<Time>,
 }
@@ -304,8 +303,7 @@ impl Replica {
         let clock_ms = clock.read(now, self.machine.clock_floor_ms())?;
         let left = Duration::from_millis(at_ms.saturating_add(DELAY_MS).saturating_sub(clock_ms));
         let needs_space = now.conditions.is_disk_scarce || now.conditions.is_disk_full;
-        let is_paced = self.expiry.rest.is_none() && !needs_space;
-        Some(if is_paced { left.max(self.expiry.paced_until.since(now.time)) } else { left })
+        Some(if needs_space { left } else { left.max(self.expiry.pacing.pause(now.time)) })
     }
 
     /// Sets the timer for the first expiry. A distant one is looked at again in between, because the
@@ -333,13 +331,14 @@ impl Replica {
         self.expiry.is_searching = true;
         if self.expiry.rest.is_none() || planted(Mutation::ForgetExpiryBehindPass) {
             self.machine.earliest_expiry.begin_pass();
-            // The rows of an abandoned pass do not count.
-            self.expiry.met.take_rows();
         }
-        let whole = || self.machine.descriptor().range.clone();
-        let range = self.expiry.rest.take().unwrap_or_else(whole);
-        // Expired rows count too, since their removal may fail.
-        let view = self.machine.shard().view().noting(self.expiry.met.clone());
+        let view = self.machine.shard().view();
+        let range = self.expiry.rest.take().unwrap_or_else(|| {
+            let whole = self.machine.descriptor().range.clone();
+            self.expiry.search.begin_pass(&view, &whole);
+            whole
+        });
+        let view = self.expiry.search.attach(view, self.expiry.pacing.turn_bytes());
         let now_ms = self.stamp_ms(now);
         effects.expired_scans.push(ExpiredScan { group: self.group, view, range, now_ms });
     }
@@ -347,7 +346,9 @@ impl Replica {
     /// Handles the result of a search: the expired keys, if any, and the rest of the shard.
     pub(super) fn expired(&mut self, now: &Now, keys: Vec<Bytes>, rest: Option<KeyRange>) {
         self.expiry.is_searching = false;
-        self.machine.earliest_expiry.note(self.expiry.met.take_earliest_ms());
+        let report = self.expiry.search.take_report();
+        self.machine.earliest_expiry.note(report.earliest_ms);
+        self.expiry.pacing.charge(now.time, &report);
         if !self.leads_settled() {
             return;
         }
@@ -361,9 +362,6 @@ impl Replica {
             self.machine.earliest_expiry.complete_pass();
             let found = std::mem::take(&mut self.expiry.found);
             self.expiry.search_at = Some(now.time + if found > 0 { PAUSE } else { IDLE_PAUSE });
-            let (rows, row_bytes) =
-                (self.expiry.met.take_rows(), self.machine.shard().row_bytes_estimate());
-            self.expiry.paced_until = now.time + pacing::pause(rows, row_bytes, found as u64);
         }
         self.expiry.rest = rest;
         if !keys.is_empty() {

@@ -146,7 +146,7 @@ pub(super) fn read_changed(
 }
 
 /// The bytes of the pages that belong to `row`.
-pub(super) fn paged_bytes(row: &Row) -> u64 {
+pub(in crate::replica) fn paged_bytes(row: &Row) -> u64 {
     pages::number_in(row).and_then(|_| Head::read(&row.value)).map_or(0, |head| head.stored_bytes())
 }
 

@@ -5,6 +5,7 @@
 
 use super::handover_pieces::paged_bytes;
 use crate::border;
+use crate::request::PAGE_PASSED_BYTES_MAX;
 use bytes::Bytes;
 use flotilla_storage::store::{PageOptions, StoreError, View};
 use flotilla_storage::{KeyRange, pages};
@@ -31,7 +32,7 @@ pub(super) fn find_middle(
     let mut samples: Vec<(u64, Bytes)> = Vec::new();
     let (mut total, mut gap, mut rest) = (0, 1, Some(range.clone()));
     while let Some(left) = rest {
-        let page = view.page(&left, PageOptions::default())?;
+        let page = view.page_within(&left, PageOptions::default(), PAGE_PASSED_BYTES_MAX)?;
         for (key, row) in &page.rows {
             // A shard boundary must not look like the key of a page.
             let is_due = total >= samples.last().map_or(1, |(before, _)| before + gap);

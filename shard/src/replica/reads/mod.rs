@@ -29,7 +29,7 @@
 //!   a restore, because the reply to that entry leaves at once.
 //! * While a grant is valid, no message reports a committed entry that the rows lack.
 
-mod handover_pieces;
+pub(super) mod handover_pieces;
 mod middle;
 pub(super) mod queue;
 pub(crate) mod responses;

@@ -18,7 +18,7 @@ use crate::replica::reads::responses::{
 };
 use crate::request::{
     Answer, BackupStep, ChangedPages, CutAnswer, DISSOLVED, HandoverAnswer, HandoverQuery,
-    Operation, Purpose, Refusal, Reply, SharedReply,
+    Operation, PAGE_PASSED_BYTES_MAX, Purpose, Refusal, Reply, SharedReply,
 };
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
@@ -358,7 +358,7 @@ impl ColdRead {
                     reverse: *reverse,
                     keys_only: *keys_only,
                 };
-                let page = self.view.page(&part, options)?;
+                let page = self.view.page_within(&part, options, PAGE_PASSED_BYTES_MAX)?;
                 if let LockPolicy::EndBefore(locked) = &self.request.at_locks
                     && !page.more.as_ref().is_some_and(|more| more.covers(locked))
                 {
@@ -406,8 +406,8 @@ impl ColdRead {
         while let Some(left) = &rest {
             // Rows may be large, so a page adds only an eighth to the time so far.
             let rows_max = usize::clamp(rows / 8, COUNTED_ROWS_MIN, COUNTED_ROWS_MAX);
-            let page = view
-                .page(left, PageOptions { rows_max, keys_only: true, ..PageOptions::default() })?;
+            let options = PageOptions { rows_max, keys_only: true, ..PageOptions::default() };
+            let page = view.page_within(left, options, PAGE_PASSED_BYTES_MAX)?;
             rows += page.rows.len();
             keys += page.rows.iter().filter(|(_, row)| !self.clock.has_expired(row)).count() as u64;
             rest = page.more;
@@ -463,8 +463,10 @@ impl ColdRead {
     fn has_keys(&self, mut part: KeyRange) -> Result<bool, StoreError> {
         let options = PageOptions { rows_max: 1, bytes_max: 1, reverse: false, keys_only: true };
         loop {
-            let page = self.view.page(&part, options)?;
-            if page.rows.iter().any(|(_, row)| !self.clock.has_expired(row)) {
+            let page = self.view.page_within(&part, options, PAGE_PASSED_BYTES_MAX)?;
+            if page.rows.iter().any(|(_, row)| !self.clock.has_expired(row))
+                || page.more.is_some() && self.request.reply.is_abandoned()
+            {
                 return Ok(true);
             }
             let Some(rest) = page.more else { return Ok(false) };

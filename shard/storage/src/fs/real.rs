@@ -158,7 +158,11 @@ impl File for RealFile {
     }
 
     fn prefetch(&self, offset: u64, len: u64) {
-        advise(&self.file, offset, len, Advice::WillNeed);
+        // Linux cuts one request to the disk's limit for read-ahead, which is often this.
+        const PIECE_BYTES: u64 = 128 << 10;
+        for done in (0..len).step_by(PIECE_BYTES as usize) {
+            advise(&self.file, offset + done, PIECE_BYTES.min(len - done), Advice::WillNeed);
+        }
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

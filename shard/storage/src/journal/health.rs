@@ -43,6 +43,7 @@ pub struct JournalHealth {
     /// else 0.
     oversized: AtomicU64,
     is_reserve_wanted: AtomicBool,
+    pub(super) wanted_bytes: AtomicU64,
     rounds: Mutex<VecDeque<RoundTimes>>,
 }
 
@@ -63,6 +64,7 @@ impl JournalHealth {
             total_bytes: AtomicU64::new(0),
             oversized: AtomicU64::new(0),
             is_reserve_wanted: AtomicBool::new(true),
+            wanted_bytes: AtomicU64::new(0),
             rounds: Mutex::default(),
         }
     }
@@ -126,6 +128,12 @@ impl JournalHealth {
     /// The last value of [`JournalHealth::want_reserve`]; initially `true`.
     pub fn is_reserve_wanted(&self) -> bool {
         self.is_reserve_wanted.load(Ordering::Relaxed)
+    }
+
+    /// Makes the thread call [`Journal::allow_bytes`](super::Journal::allow_bytes) before each round.
+    #[doc(hidden)]
+    pub fn allow_bytes(&self, bytes: u64) {
+        self.wanted_bytes.store(bytes, Ordering::Relaxed);
     }
 
     fn micros(&self, at: Instant) -> u64 {

@@ -83,6 +83,13 @@ impl Journal {
         self.stop_on_error(result)
     }
 
+    /// Lets the files exceed the size of the options, up to `bytes`, while a third of them is live. Every start reads them.
+    #[doc(hidden)]
+    pub fn allow_bytes(&mut self, bytes: u64) {
+        let needed = self.shared.read().space.live_bytes() * 3;
+        self.segments.total_bytes_target = self.options.total_bytes_target.max(bytes.min(needed));
+    }
+
     /// Frees the oldest segments without live records. Call only when everything written is synced,
     /// so that the records that superseded theirs are durable.
     pub(super) fn free_dead_segments(&mut self) {
@@ -121,7 +128,7 @@ impl Journal {
     /// reserve, the next segment, and one freed segment that is not reusable yet.
     fn room_for_batches(&self) -> u64 {
         let beside = 2 * self.options.segment_bytes + self.segments.reserve.bytes();
-        self.options.total_bytes_target.saturating_sub(beside)
+        self.segments.total_bytes_target.saturating_sub(beside)
     }
 
     fn is_oversized(&self) -> bool {
@@ -132,7 +139,7 @@ impl Journal {
     /// data is live to prevent that by freeing segments; else 0.
     pub(super) fn oversized(&self, live_bytes: u64) -> u64 {
         let dense = live_bytes * 3 >= self.room_for_batches() * 2;
-        if dense && self.is_oversized() { self.options.total_bytes_target } else { 0 }
+        if dense && self.is_oversized() { self.segments.total_bytes_target } else { 0 }
     }
 
     /// Copies a bounded amount of live records from the oldest segment: `rewrite_bytes_max`, or a

@@ -63,6 +63,7 @@ pub trait Completion: Send + Sync {
 /// Submits writes to the journal thread. Cheap to clone.
 #[derive(Clone)]
 pub struct JournalHandle {
+    thread: thread::Thread,
     sender: Sender<Message>,
     health: Arc<JournalHealth>,
 }
@@ -76,6 +77,7 @@ impl JournalHandle {
         let submission = Submission { lane, writes, submitted };
         // The receiver is dropped only on shutdown, or after every lane got a failure report.
         let _ = self.sender.send(Message::Submit(submission));
+        self.thread.unpark();
     }
 
     /// Like [`JournalHandle::health`], but borrows instead of cloning the `Arc`.
@@ -136,7 +138,8 @@ impl JournalThread {
             .name("journal".to_string())
             .spawn(move || worker.run())
             .expect("a thread can be started");
-        let handle = JournalHandle { sender: sender.clone(), health };
+        let handle =
+            JournalHandle { thread: thread.thread().clone(), sender: sender.clone(), health };
         (handle, JournalThread { sender, is_stopping, thread: Some(thread) })
     }
 
@@ -154,6 +157,7 @@ impl JournalThread {
     fn stop(&mut self) -> Result<(), JournalError> {
         self.is_stopping.store(true, Ordering::Relaxed);
         let _ = self.sender.send(Message::Shutdown);
+        self.thread.iter().for_each(|it| it.thread().unpark());
         match self.thread.take().map(thread::JoinHandle::join) {
             None => Ok(()),
             Some(Ok(result)) => result,
@@ -267,21 +271,34 @@ impl Worker {
 
     fn next(&self, has_more_to_maintain: bool) -> NextStep {
         let received = if has_more_to_maintain || !self.queue.is_empty() {
-            self.receiver.try_recv().map_err(|error| match error {
-                TryRecvError::Empty => RecvTimeoutError::Timeout,
-                TryRecvError::Disconnected => RecvTimeoutError::Disconnected,
-            })
+            self.receive(Duration::ZERO)
         } else if self.journal.is_unproven() {
-            self.receiver.recv_timeout(self.journal.options.idle_marker_after)
+            self.receive(self.journal.options.idle_marker_after)
         } else {
             // Poll: there is no notification of free space, or of a change to the reserve setting.
-            self.receiver.recv_timeout(RESERVE_RETRY_INTERVAL)
+            self.receive(RESERVE_RETRY_INTERVAL)
         };
         match received {
             Ok(Message::Submit(submission)) => NextStep::Round(submission),
             Err(RecvTimeoutError::Timeout) if !self.queue.is_empty() => NextStep::Large,
             Err(RecvTimeoutError::Timeout) => NextStep::Idle,
             Ok(Message::Shutdown) | Err(RecvTimeoutError::Disconnected) => NextStep::Shutdown,
+        }
+    }
+
+    /// Unlike the channel's own wait, this does not spin first: the next write of a lone client is never that near.
+    fn receive(&self, timeout: Duration) -> Result<Message, RecvTimeoutError> {
+        let mut deadline = None;
+        loop {
+            match self.receiver.try_recv() {
+                Err(TryRecvError::Empty) => {}
+                received => return received.map_err(|_| RecvTimeoutError::Disconnected),
+            }
+            let now = Instant::now();
+            match deadline.get_or_insert(now + timeout).saturating_duration_since(now) {
+                Duration::ZERO => return Err(RecvTimeoutError::Timeout),
+                left => thread::park_timeout(left),
+            }
         }
     }
 
@@ -376,6 +393,9 @@ impl Worker {
             self.journal.retry_unread();
         }
         self.journal.want_reserve(self.health.is_reserve_wanted());
+        if let bytes @ 1.. = self.health.wanted_bytes.load(Ordering::Relaxed) {
+            self.journal.allow_bytes(bytes);
+        }
         if self.journal.is_reserve_amiss()
             && self.reserve_tended.is_none_or(|last| now - last >= RESERVE_RETRY_INTERVAL)
         {

@@ -114,7 +114,7 @@ pub use loss::{BlockLoss, LostBlock, OlderRows};
 pub use metrics::StoreMetrics;
 pub use options::StoreOptions;
 #[doc(hidden)]
-pub use read::met_expiries::MetExpiries;
+pub use read::expiry_search::{ExpirySearch, SearchReport};
 pub use read::pinned_rows::{PinnedChunk, PinnedRows, RowsSum};
 pub use read::read_pool::ReadPool;
 #[doc(hidden)]
@@ -239,6 +239,12 @@ impl Store {
     #[doc(hidden)]
     pub fn use_table_files(&self) {
         self.redb().allow_files();
+    }
+
+    /// Lets new table files record the earliest expiry of each section, which belongs to format 22.
+    #[doc(hidden)]
+    pub fn record_expiries(&self) {
+        self.redb().files.records_expiries.store(true, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// Reads every block of the table files of `group`.

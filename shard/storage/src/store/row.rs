@@ -17,6 +17,9 @@ const HAS_EXPIRY: u8 = 1;
 /// The kind byte of a tombstone, which hides the row of its key in older levels.
 const DELETION: u8 = 2;
 
+/// The stored form of a row that expires, without its value.
+pub(crate) const EXPIRING_HEADER_BYTES: u64 = 22;
+
 /// A value with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
@@ -175,6 +178,12 @@ pub(crate) fn decode_entry<'a>(key: &[u8], stored: &'a [u8]) -> Result<Option<St
     };
     let version = u64::from_le_bytes(*version);
     Ok(Some(Stored { version, flags: *flags, expires_at_ms, value }))
+}
+
+/// The expiry of a verified stored row.
+pub(crate) fn expiry_ms(stored: &[u8]) -> Option<u64> {
+    let bytes = stored.get(14..).filter(|_| stored[4] == HAS_EXPIRY)?;
+    Some(u64::from_le_bytes(*bytes.first_chunk()?))
 }
 
 /// The value of a verified stored row; `None` if the row has no flags.

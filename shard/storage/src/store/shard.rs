@@ -240,6 +240,17 @@ impl Shard {
         self.shared.store.redb().allow_files();
     }
 
+    /// See [`Store::record_expiries`](super::Store::record_expiries).
+    #[doc(hidden)]
+    pub fn record_expiries(&self) {
+        self.shared
+            .store
+            .redb()
+            .files
+            .records_expiries
+            .store(true, std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// Lets the store record the peak of live bytes in its file, so that the reusable space inside
     /// the file is known after a restart. Earlier releases would not keep the value up to date:
     /// call this only once a downgrade is no longer possible.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
-use flotilla_storage::store::{BlockProber, OlderRows, PageOptions, Row};
+use flotilla_storage::store::{BlockProber, OlderRows, Row};
 
 use crate::store::import::everything;
 use crate::store::support::{GROUP, delete};
@@ -95,10 +95,10 @@ fn merges_and_searches_go_around_bad_blocks() {
         let state = node.store.state(GROUP).unwrap();
         assert!(state.bytes < 1_500_000 && state.extents.len() < 30, "{state:?}");
         let (mut rest, mut rows) = (Some(KeyRange::whole()), 0);
+        // Each turn of this search passes one row.
         while let Some(range) = rest {
-            let page =
-                node.shard.view().page_around_damage(&range, PageOptions::default()).unwrap();
-            (rest, rows) = (page.more, rows + page.rows.len());
+            (rest, rows) =
+                (node.shard.view().find_expired(&range, 0, 1, |_| 0).unwrap().1, rows + 1);
         }
         assert!((2980..3000).contains(&rows), "{rows}");
     }

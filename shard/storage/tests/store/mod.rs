@@ -18,6 +18,7 @@ mod import;
 mod import_faults;
 mod key_counts;
 mod levels;
+mod mixed_sizes;
 mod model;
 mod removal;
 mod room;

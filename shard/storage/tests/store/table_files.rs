@@ -63,14 +63,14 @@ fn tables(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// A store with one shard.
-struct Node {
-    store: Store,
-    shard: Shard,
+pub struct Node {
+    pub store: Store,
+    pub shard: Shard,
     dir: TempDir,
 }
 
 impl Node {
-    fn open(dir: TempDir) -> Node {
+    pub fn open(dir: TempDir) -> Node {
         let (store, states) = Store::open(dir.path(), options(), StoreMetrics::new()).unwrap();
         store.use_table_files();
         let shard = match states.first() {
@@ -93,19 +93,19 @@ impl Node {
         self.dir
     }
 
-    fn restart(self) -> Node {
+    pub fn restart(self) -> Node {
         Node::open(self.close())
     }
 
-    fn flush(&mut self, changes: Vec<RowChange>) {
+    pub fn flush(&mut self, changes: Vec<RowChange>) {
         self.store.checkpoint(&[freeze(&mut self.shard, changes)]).unwrap();
     }
 
-    fn settle(&self) {
+    pub fn settle(&self) {
         assert!(!merge_levels(&self.store, 1000), "the work ends");
     }
 
-    fn metric(&self, name: &str) -> u64 {
+    pub fn metric(&self, name: &str) -> u64 {
         metric(&self.store, &format!("flotilla_store_table_{name}")) as u64
     }
 

@@ -311,7 +311,13 @@ impl Client {
     fn value(&mut self, options: &Options) -> Bytes {
         self.writes += 1;
         let name = format!("c{}w{}", self.number, self.writes);
-        let length = self.random.between(1, options.value_bytes_max) as usize;
+        let bytes_max = match options.value_bytes_max {
+            crate::sim::options::MIXED_BYTES_MAX => {
+                options.value_bytes_max >> self.random.below(16)
+            }
+            bytes => bytes,
+        };
+        let length = self.random.between(1, bytes_max) as usize;
         let mut value = name.into_bytes();
         value.resize(length.max(value.len()), b'.');
         Bytes::from(value)

@@ -150,6 +150,24 @@ fn of_table_files(mutation: Mutation) -> Plan {
         | Mutation::NoReadsOfLastResort => scene(|| crate::sim::damage::lives(1..25).map(drop)),
         Mutation::KeepSparseFiles => scene(space::deleted_rows_free_the_disk),
         Mutation::TableFilesBeforeUpgrade => scene(switch::files_wait_for_the_upgrade),
+        other => of_costs(other),
+    }
+}
+
+/// The plans for mutations of the rules that keep logs, records and searches small.
+fn of_costs(mutation: Mutation) -> Plan {
+    use super::scenes::{retained_logs, watches};
+    match mutation {
+        Mutation::ForgetSkippedSections | Mutation::TrustRemovalOfExpired => {
+            scene(expiry_pass::expiries_lie_in_table_files)
+        }
+        Mutation::TrustFullHeadIndex => scene(expiry_pass::collections_die_beyond_the_index),
+        Mutation::OmitChangesSilently => scene(watches::watchers_lag_behind_a_restart),
+        Mutation::GiveUpAllLogs => scene(retained_logs::a_node_misses_more_than_fits),
+        Mutation::GiveUpAllFollowers => scene(retained_logs::two_followers_are_behind),
+        Mutation::PinLogOfQueuedSnapshot | Mutation::PinLastCheckpoint => {
+            scene(retained_logs::a_snapshot_is_queued)
+        }
         other => of_requests(other),
     }
 }

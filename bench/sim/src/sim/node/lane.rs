@@ -87,23 +87,26 @@ impl Incarnation {
     /// The node's current conditions for its replicas: disk space, memory, and limits of the log.
     pub fn conditions(&self, is_full: bool, options: &Options) -> Conditions {
         let memory: u64 = self.replicas.values().map(|hosted| hosted.status.memory_bytes()).sum();
-        let log: u64 = self.replicas.values().map(|hosted| hosted.replica.log_bytes()).sum();
-        let groups = self.replicas.len().max(1) as u64;
         let stats = self.journal.stats();
-        // The journal's capacity limits the log: less is kept while its files are too large.
-        let most =
-            options.embedding.surroundings.log_retain_bytes.unwrap_or(options.segment_bytes * 6);
-        let keep = if log > most || stats.oversized > 0 { most / 2 / groups } else { u64::MAX };
         Conditions {
             is_disk_full: is_full || stats.full || self.room.is_full,
             is_disk_scarce: self.room.is_scarce,
             is_memory_full: memory > options.memtable_bytes * MEMTABLES_MAX,
             log_share_bytes: options.log_share_bytes,
-            log_keep_bytes: keep,
+            log_keep_bytes: u64::MAX,
             log_cache_bytes_max: options.log_cache_bytes.max(1 << 10),
             // Set by the caller, which knows the time.
             wall_behind_ms: None,
         }
+    }
+
+    /// The journal's capacity limits the log: less is kept while its files are too large.
+    fn review_logs(&self, options: &Options) {
+        let total = self.replicas.values().map(|hosted| hosted.replica.log_bytes()).sum();
+        let most =
+            options.embedding.surroundings.log_retain_bytes.unwrap_or(options.segment_bytes * 6);
+        let most = if self.journal.stats().oversized > 0 { most / 2 } else { most };
+        self.log_budget.review([total, 0], self.replicas.len() as u64, [most, u64::MAX]);
     }
 
     /// Starts a replica.
@@ -113,6 +116,7 @@ impl Incarnation {
             LogObserver::reopened(&mut sim.judges, node, &start, &self.reader, self.is_rotten);
         let mut replica = Replica::new(start, *now);
         replica.attach_liveness(self.liveness.clone());
+        replica.attach_log_budget(self.log_budget.clone());
         replica.attach_orphan_pins(self.orphan_pins.clone());
         replica.attach_inspector(sim.inspections.inspector());
         let eager_at = if replica.is_preferred() { now.time.0 } else { Nanos::MAX };
@@ -159,6 +163,7 @@ impl Incarnation {
     fn end(&mut self, sim: &mut SimState, group: GroupId) -> bool {
         self.mailbox.withdraw(group);
         let Some(mut hosted) = self.replicas.remove(&group) else { return true };
+        self.log_budget.withdraw(group);
         let mut effects = Effects::default();
         hosted.replica.close(&mut effects);
         // All pending journal writes of the replica precede the record of its removal.
@@ -337,7 +342,8 @@ impl Incarnation {
         let woken = self.liveness.take_woken(now.time, false);
         let freeze = self.wants_freeze(sim, now);
         let heartbeat = sim.options.heartbeat_interval;
-        let trim = now.conditions.log_keep_bytes < u64::MAX;
+        self.review_logs(&sim.options);
+        let trim = self.log_budget.is_tight();
         let mut bags: BTreeMap<GroupId, Vec<Event>> = BTreeMap::new();
         for (group, hosted) in &mut self.replicas {
             let mut push = |wanted, event| {

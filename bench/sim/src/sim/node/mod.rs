@@ -28,6 +28,7 @@ use flotilla_shard::lanes::PostponedEvents;
 use flotilla_shard::lifecycle::recovery::{self, StartOptions, StoredReplica};
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::raft::{Leases, Limits, Position};
+use flotilla_shard::replica::LogBudget;
 use flotilla_shard::replica::OrphanPins;
 use flotilla_shard::snapshot::SnapshotWork;
 use flotilla_shard::status::PublishedStatus;
@@ -150,6 +151,7 @@ pub struct Incarnation {
     pub liveness: Rc<Liveness>,
     /// The pins of removed replicas.
     orphan_pins: OrphanPins,
+    log_budget: Arc<LogBudget>,
     /// Milliseconds from this node's steady clock to the two middle values of the nodes' wall
     /// clocks.
     pub middle_ms: Option<[i64; 2]>,
@@ -572,6 +574,7 @@ fn assemble(
         snapshots,
         liveness,
         orphan_pins: OrphanPins::default(),
+        log_budget: Arc::default(),
         middle_ms: None,
         replicas: BTreeMap::new(),
         lifecycle,

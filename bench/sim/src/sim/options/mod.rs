@@ -12,6 +12,9 @@ use self::combined::CombinedOptions;
 use self::embedding::Embedding;
 use super::random::Random;
 
+/// With this limit the sizes of values are spread evenly over their powers of two.
+pub(crate) const MIXED_BYTES_MAX: u64 = 1 << 16;
+
 /// The rate at which chrony corrects a clock by default (`maxslewrate`), in parts per million.
 const SLEW_PPM: u32 = 83_333;
 
@@ -249,7 +252,12 @@ impl Options {
             replicas,
             clients,
             keys: clients * random.between(1, 8),
-            value_bytes_max: random.pick(&[40, 40, 400, 4000]),
+            value_bytes_max: random.pick(&[
+                40,
+                if seed.is_multiple_of(3) { 40 } else { MIXED_BYTES_MAX },
+                400,
+                4000,
+            ]),
             life: life.unwrap_or(chosen),
             think_max: ms(random.pick(&[20, 50, 100, 200, 400])),
             patience: ms(random.pick(&[500, 1000, 2000, 5000])),

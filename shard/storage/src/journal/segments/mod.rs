@@ -61,7 +61,7 @@ pub(in crate::journal) struct Segments {
     dir: PathBuf,
     segment_bytes: u64,
     spare_segments_max: usize,
-    total_bytes_target: u64,
+    pub(super) total_bytes_target: u64,
     next_number: u64,
     sealed: VecDeque<Segment>,
     active: Segment,

@@ -43,6 +43,8 @@ pub(crate) struct TableFiles {
     pub(crate) folder: Arc<TableFolder>,
     /// No earlier release will open the store again.
     is_allowed: AtomicBool,
+    /// New files record the earliest expiry of each section.
+    pub(crate) records_expiries: AtomicBool,
     /// The store's id is committed.
     is_switched: AtomicBool,
     /// Why the last attempt to convert tables has not begun, with the remedy.
@@ -92,6 +94,7 @@ impl TableFiles {
             missing: sealed.filter(|((_, file), seal)| !folder.claim(*file, *seal)).collect(),
             folder,
             is_allowed: AtomicBool::new(false),
+            records_expiries: AtomicBool::new(false),
             is_switched: AtomicBool::new(loaded.store_id.is_some()),
             obstacle: Mutex::default(),
             preserved: Mutex::default(),
@@ -260,7 +263,8 @@ impl RedbFile {
     }
 
     pub(crate) fn begin_file(&self) -> FileWriter {
-        FileWriter::new(&self.files.folder, self.table_bytes(Destination::File))
+        let writer = FileWriter::new(&self.files.folder, self.table_bytes(Destination::File));
+        if self.files.records_expiries.load(Relaxed) { writer.with_expiries() } else { writer }
     }
 
     /// Writes the entries that `fill` appends as one table; `None` if there are none. `fill` returns a summary unless the

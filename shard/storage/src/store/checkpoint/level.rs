@@ -8,6 +8,8 @@
 //! * A range deletion removes the extents that it covers completely from the shard's record, and
 //!   a large one is cut out of the others (`cut`). Each row in the range that is still visible gets a
 //!   tombstone.
+//! * A large file without tombstones, among whose keys no older entry lies, joins the base at once. So ascending keys are
+//!   written only once.
 //! * The tables are on disk before the checkpoint that refers to them; the orphan sweep drops
 //!   the tables of a checkpoint that failed.
 //!
@@ -29,6 +31,7 @@ use crate::store::memtable::Cell;
 use crate::store::record::{Extent, ShardState};
 use crate::store::row;
 use crate::store::snapshot::ReadSnapshot;
+use crate::store::snapshot::large_rows::LargeRows;
 use crate::store::snapshot::merged_rows::MergedRows;
 use crate::store::snapshot::shard_rows::ShardRows;
 use crate::store::stack::MergeTally;
@@ -55,6 +58,7 @@ pub(super) struct LevelBuilder<'a> {
     changes: &'a [Change<'a>],
     /// The shard's rows in the older levels.
     below: Option<Arc<ShardRows>>,
+    large_rows: LargeRows,
     /// Deleted ranges that have not been scanned for rows yet.
     ranges: std::vec::IntoIter<KeyRange>,
     /// Scan of the visible rows in the current deleted range.
@@ -71,6 +75,10 @@ pub(super) struct LevelBuilder<'a> {
 
     built: BuiltLevel,
     stored: Vec<u8>,
+    /// The open table has a tombstone.
+    has_tombstones: bool,
+    /// The last table has joined the base.
+    extends_base: bool,
 }
 
 impl<'a> LevelBuilder<'a> {
@@ -113,6 +121,7 @@ impl<'a> LevelBuilder<'a> {
         Ok(LevelBuilder {
             changes: &changes.changes,
             below,
+            large_rows: LargeRows::from_level(0),
             ranges: ranges.into_iter(),
             deleted: None,
             deleted_key: None,
@@ -124,6 +133,8 @@ impl<'a> LevelBuilder<'a> {
 
             built,
             stored: Vec::new(),
+            has_tombstones: false,
+            extends_base: false,
         })
     }
 
@@ -153,8 +164,38 @@ impl<'a> LevelBuilder<'a> {
             Ok(Some(summary))
         })?;
         // A file needs no hold here: it is written within the commit that refers to it, when none is removed.
-        self.built.extents.extend(table.map(|table| table.extent));
+        let Some(extent) = table.map(|table| table.extent) else { return Ok(has_more) };
+        // Small files would stay small in the base, while levels are joined.
+        let is_large =
+            self.extends_base || extent.totals.is_some_and(|it| it.bytes >= bytes_max / 4);
+        let may_join =
+            !std::mem::take(&mut self.has_tombstones) && is_large && extent.table.is_file();
+        self.extends_base = may_join && self.add_to_base(&extent).is_some();
+        if !self.extends_base {
+            self.built.extents.push(extent);
+        }
         Ok(has_more)
+    }
+
+    /// `None` if older entries lie within the clip of `new`, or may do so.
+    fn add_to_base(&mut self, new: &Extent) -> Option<()> {
+        let (below, (base, above)) = (self.below.as_ref()?, self.built.older.split_last_mut()?);
+        let overlaps = |old: &Extent| old.clip.clip(&new.clip).is_some();
+        let at = base.partition_point(|old| old.clip.start < new.clip.start);
+        if base.is_empty() || above.iter().flatten().chain(base.get(at)).any(overlaps) {
+            return None;
+        }
+        // The clips of the base reach beyond their last rows.
+        if let Some(last) = base[..at].last_mut().filter(|old| overlaps(old)) {
+            let file =
+                below.file(below.state.extents.iter().position(|old| old.table == last.table)?)?;
+            file.totals_in(&KeyRange::new(new.clip.start.clone(), last.clip.end.clone()))
+                .ok()
+                .filter(|it| it.rows == 0)?;
+            last.clip.end = Some(new.clip.start.clone());
+        }
+        base.insert(at, new.clone());
+        Some(())
     }
 
     pub(super) fn finish(self) -> BuiltLevel {
@@ -221,10 +262,11 @@ impl<'a> LevelBuilder<'a> {
         self.progress.merged_row();
         let Some(row) = cell.row_at(self.now_ms) else {
             self.built.tally.deletes += 1;
-            if !self.below.as_ref().is_some_and(|below| below.may_have(key)) {
+            let Some(below) = self.below.as_ref().filter(|below| below.may_have(key)) else {
                 return Ok(());
-            }
-            sampler.note(key, None);
+            };
+            self.built.tally.deletes_hit +=
+                u64::from(sampler.note_tombstone(key, self.large_rows.find(below, key)));
             return self.delete(rows, key, cell.version);
         };
         self.built.tally.puts += 1;
@@ -240,6 +282,7 @@ impl<'a> LevelBuilder<'a> {
         key: &[u8],
         version: u64,
     ) -> Result<(), StoreError> {
+        self.has_tombstones = true;
         row::encode_deletion(key, version, &mut self.stored);
         rows.push(key, &self.stored)
     }

@@ -197,6 +197,8 @@ pub(crate) struct MemtableData {
     /// How many of the `puts` and `deletes` are of collection pages.
     page_puts: u64,
     page_deletes: u64,
+    /// The earliest expiry of all rows that were written, also of overwritten ones.
+    earliest_expiry_ms: Option<u64>,
     bytes: u64,
 }
 
@@ -204,6 +206,10 @@ impl MemtableData {
     /// Makes `cell` the newest of `key`. Its value is copied.
     fn write(&mut self, key: &Bytes, mut cell: Cell, pins: &PinCounts) {
         let is_put = cell.content.is_some();
+        if let Some(at_ms) = cell.content.as_ref().and_then(Content::expires_at_ms) {
+            self.earliest_expiry_ms =
+                Some(self.earliest_expiry_ms.map_or(at_ms, |it| it.min(at_ms)));
+        }
         let pages = u64::from(key.starts_with(MARKER));
         match self.rows.entry(key) {
             Entry::Vacant(vacant) => {
@@ -372,8 +378,8 @@ impl Memtable {
                 RowChange::DeleteRange(range) => {
                     if !range.is_empty() {
                         data.bytes += tombstones::memory_bytes(range);
-                        // Each pinned version may keep a copy of its own, which matters if there are many.
-                        if pins.len() > FEW_PINS && Arc::strong_count(&data.tombstones) > 1 {
+                        // A pinned version keeps the old copy. Charging it also brings the flush nearer, which ends the copying.
+                        if Arc::strong_count(&data.tombstones) > 1 {
                             let copy_bytes = data.tombstones.copy_bytes();
                             data.bytes += copy_bytes;
                         }
@@ -583,6 +589,11 @@ impl PinnedMemtable {
     /// The pinned version.
     pub(crate) fn version(&self) -> u64 {
         self.version
+    }
+
+    /// No row expires before this time. `None` if none expires.
+    pub(crate) fn earliest_expiry_ms(&self) -> Option<u64> {
+        self.memtable.data.read().earliest_expiry_ms
     }
 
     /// The range deletions visible at the pinned version.

@@ -2,12 +2,12 @@
 //!
 //! Three rules:
 //!
-//! * All levels are merged into the base once together they have half as many rows or bytes as the
+//! * All levels are merged into the base once together they have half as many bytes as the
 //!   base. Steps cycle through the key space from start to end. So each step finds the rows of a
 //!   whole cycle, and about one row of the base is rewritten per new row.
 //! * Levels above the base are *joined* (merged with each other) once there are too many. A join
 //!   takes the newest levels that together have at least as many bytes as the next older level, and
-//!   that level: so a row takes part in few joins.
+//!   that level: so a row takes part in few joins. If there is no such level, it takes the one that comes closest.
 //! * An extent of the base is merged once the newer levels hide a quarter of its bytes. This rule
 //!   comes first on a disk that is nearly full, and last otherwise.
 //!
@@ -33,7 +33,7 @@ use crate::store::record::{Extent, ShardState};
 use crate::store::table::TableId;
 use crate::store::table::summary::HiddenBytes;
 
-/// Levels are merged into the base once they have 1/`BASE_SHARE` of its rows or bytes.
+/// Levels are merged into the base once they have 1/`BASE_SHARE` of its bytes.
 const BASE_SHARE: u64 = 2;
 
 /// An extent of the base is merged once that would free 1/`HIDDEN_SHARE` of its bytes.
@@ -157,7 +157,7 @@ impl MergeConditions<'_> {
 /// How close a shard's levels are to their limits, in percent. At 100 a merge is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Pressure {
-    /// Pressure from the rows and bytes above the base.
+    /// Pressure from the bytes above the base.
     share: u64,
     /// Pressure from the number of levels.
     count: u64,
@@ -190,8 +190,11 @@ impl Pressure {
         let above_bytes = sum(bytes, above_base);
         let is_eager = conditions.scarce.is_some_and(|free| above_bytes * FREE_SHARE > free);
         let is_costly = base.iter().any(|extent| conditions.is_costly(state.group, extent));
+        // Without a summary, only the number of entries tells that tombstones may hide much.
+        let lacks_summary = || above_base.iter().any(|it| (conditions.hidden)(it.table).is_none());
+        let of_rows = Some(share(rows)).filter(|it| *it >= 100 && lacks_summary()).unwrap_or(0);
         let pressure = Pressure {
-            share: if is_costly { 0 } else { share(rows).max(share(bytes)) },
+            share: if is_costly { 0 } else { share(bytes).max(of_rows) },
             count,
             is_eager: is_eager && !is_costly,
             reaches_base: true,
@@ -251,7 +254,7 @@ impl MergePlan {
             .filter(|state| !state.extents_above().is_empty())
             .filter_map(|state| Some((self.pressure(state, conditions)?, state)))
             .collect();
-        let due = self.due_by_size(&levelled);
+        let due = self.due_by_size(&levelled, conditions.scarce.is_some());
         if due.as_ref().is_some_and(|(_, is_urgent)| *is_urgent || conditions.scarce.is_none()) {
             return due;
         }
@@ -265,6 +268,7 @@ impl MergePlan {
     fn due_by_size(
         &mut self,
         levelled: &[(Pressure, &Arc<ShardState>)],
+        is_scarce: bool,
     ) -> Option<(LevelMerge, bool)> {
         let highest = |(pressure, state): &&(Pressure, &Arc<ShardState>)| {
             (pressure.has_far_too_many(), pressure.is_eager, pressure.highest(), state.group)
@@ -275,7 +279,9 @@ impl MergePlan {
             return Some((self.all_levels(state), is_urgent));
         }
         if pressure.count >= 100 {
-            return self.join(state, pressure.joined_max).map(|merge| (merge, is_urgent));
+            return self
+                .join(state, pressure.joined_max, is_scarce)
+                .map(|merge| (merge, is_urgent));
         }
         // Complete a merge above the base that has begun: until then its levels take their space
         // twice.
@@ -300,7 +306,12 @@ impl MergePlan {
     }
 
     /// The next step of merging the newest levels with each other, at most `joined_max` of them.
-    fn join(&mut self, state: &ShardState, joined_max: usize) -> Option<LevelMerge> {
+    fn join(
+        &mut self,
+        state: &ShardState,
+        joined_max: usize,
+        is_scarce: bool,
+    ) -> Option<LevelMerge> {
         if let Some(merge) = self.continue_join(state) {
             return Some(merge);
         }
@@ -308,7 +319,7 @@ impl MergePlan {
         let above: Vec<&[Extent]> =
             levels[..joined_max].iter().map(|level| &state.extents[level.clone()]).collect();
         let last = |level: &&[Extent]| level.last().map(|extent| extent.table);
-        let oldest = last_joined(&above);
+        let oldest = last_joined(&above, is_scarce);
         let newer = above[..oldest].iter().filter_map(last).collect();
         self.joins.insert(state.group, Join { newer, target: last(&above[oldest])? });
         self.continue_join(state)
@@ -410,8 +421,10 @@ fn most_hidden(state: &ShardState, conditions: &MergeConditions<'_>) -> Option<(
         let costly = position.filter(|at| conditions.is_costly(state.group, &state.extents[*at]));
         costly.is_none_or(|at| own(at).saturating_sub(*sum) * COPIED_SHARE <= own(at))
     });
+    // A step is not worth its commit for a few bytes, unless they are much of the shard.
+    let step_bytes = conditions.piece_bytes.min(state.bytes).max(1);
     let percent = |(position, (first, sum)): (Option<usize>, (Bytes, u64))| {
-        (100 * sum / position.map_or(0, own).max(conditions.piece_bytes).max(1), first)
+        (100 * sum / position.map_or(0, own).max(step_bytes), first)
     };
     let (percent, from) = parts.into_iter().map(percent).max()?;
     let (group, levels) = (state.group, 0..levels.len());
@@ -419,14 +432,14 @@ fn most_hidden(state: &ShardState, conditions: &MergeConditions<'_>) -> Option<(
     (percent * HIDDEN_SHARE >= 100).then_some((percent, merge))
 }
 
-/// The first key of the base extent with the highest ratio of newer rows above it to its own rows.
+/// The first key of the base extent with the highest ratio of newer bytes above it to its own.
 /// The last merge cycle has not reached that extent yet.
 fn densest(state: &ShardState) -> Bytes {
     let base = state.levels().last().map_or(0, |base| base.start);
     let (above, base) = state.extents.split_at(base);
     let density = |extent: &Extent| {
-        let rows_above: f64 = above.iter().map(|one| rows(one) as f64 * share(one, extent)).sum();
-        rows_above / rows(extent).max(1) as f64
+        let bytes_above: f64 = above.iter().map(|one| bytes(one) as f64 * share(one, extent)).sum();
+        bytes_above / bytes(extent).max(1) as f64
     };
     let densest = base.iter().map(|extent| (density(extent), extent));
     let densest = densest.max_by(|(a, _), (b, _)| a.total_cmp(b));
@@ -451,12 +464,14 @@ fn share(above: &Extent, below: &Extent) -> f64 {
 }
 
 /// Index of the oldest level that is merged together with all newer levels.
-fn last_joined(above: &[&[Extent]]) -> usize {
-    let bytes_of = |level: &&[Extent]| level.iter().map(bytes).sum::<u64>();
-    let is_reached = |oldest: &usize| {
-        above[..*oldest].iter().map(bytes_of).sum::<u64>() >= bytes_of(&above[*oldest])
-    };
-    (1..above.len()).rfind(is_reached).unwrap_or(above.len() / 2)
+fn last_joined(above: &[&[Extent]], is_scarce: bool) -> usize {
+    let sizes = Vec::from_iter(above.iter().map(|level| level.iter().map(bytes).sum::<u64>()));
+    let ratio =
+        |oldest: &usize| sizes[*oldest] as f64 / sizes[..*oldest].iter().sum::<u64>() as f64;
+    // The closest level may be the largest, and a join takes its space twice.
+    let closest =
+        (1..above.len()).min_by(|a, b| ratio(a).total_cmp(&ratio(b))).filter(|_| !is_scarce);
+    (1..above.len()).rfind(|it| ratio(it) <= 1.0).or(closest).unwrap_or(above.len() / 2)
 }
 
 #[cfg(test)]
@@ -610,10 +625,10 @@ mod tests {
             let levels = state.to_levels();
             let above: Vec<&[Extent]> =
                 levels[..levels.len() - 1].iter().map(|one| &one[..]).collect();
-            last_joined(&above)
+            [false, true].map(|is_scarce| last_joined(&above, is_scarce))
         };
-        assert_eq!(joined(&[10, 10, 10, 40, 900]), 2);
-        assert_eq!(joined(&[10, 10, 20, 40, 900]), 3);
-        assert_eq!(joined(&[10, 20, 40, 80, 900]), 2, "each is larger than all newer ones");
+        assert_eq!(joined(&[10, 10, 10, 40, 900]), [2, 2]);
+        assert_eq!(joined(&[10, 10, 20, 40, 900]), [3, 3]);
+        assert_eq!(joined(&[10, 12, 400, 800, 9000]), [1, 2], "each is larger than all newer ones");
     }
 }

@@ -24,6 +24,7 @@ use crate::store::error::{StoreError, guarded};
 use crate::store::record::levels::around;
 use crate::store::record::{Extent, ShardState};
 use crate::store::row;
+use crate::store::snapshot::large_rows::LargeRows;
 use crate::store::snapshot::merged_rows::{MergedRows, StoredEntry};
 use crate::store::snapshot::shard_rows::ShardRows;
 use crate::store::snapshot::{Committed, ReadSnapshot};
@@ -62,6 +63,7 @@ struct Step<'a> {
     /// The record that the step replaces.
     record: Arc<ShardState>,
     rows: Arc<ShardRows>,
+    large_rows: LargeRows,
     /// The keys that the step may cover, and after copying those that it has covered.
     region: KeyRange,
     borders: std::iter::Peekable<std::vec::IntoIter<Border>>,
@@ -194,6 +196,7 @@ impl<'a> Step<'a> {
             scarce_bytes,
             taken: vec![Totals::default(); record.extents.len()],
             taken_bytes: 0,
+            large_rows: LargeRows::from_level(merge.levels.end),
             writes_file: redb.is_large(&record) && redb.writes_files(),
             table: None,
             record,
@@ -306,9 +309,13 @@ impl<'a> Step<'a> {
         sampler: Option<&mut Sampler>,
     ) -> Result<bool, StoreError> {
         match (row::decode_entry(entry.key(), entry.stored()), sampler) {
-            (Ok(row), Some(sampler)) => {
-                sampler.note(entry.key(), row.as_ref().map(|row| row.value.len()));
-                Ok(row.is_some() || !planted(Mutation::MergeForgetsDeletions))
+            (Ok(Some(row)), Some(sampler)) => {
+                sampler.note(entry.key(), Some(row.value.len()));
+                Ok(true)
+            }
+            (Ok(None), Some(sampler)) => {
+                sampler.note_tombstone(entry.key(), self.large_rows.find(&self.rows, entry.key()));
+                Ok(!planted(Mutation::MergeForgetsDeletions))
             }
             (Ok(row), None) => {
                 Ok(row.is_some_and(|row| !row::is_expired(row.expires_at_ms, self.record.now_ms)))

@@ -23,6 +23,9 @@ use crate::store::snapshot::shard_rows::ShardRows;
 /// microseconds.
 const CHUNK_KEYS: usize = 128;
 
+/// A scan does not read the values in memtables. Passing one costs about as much as this many stored bytes.
+const CELL_BYTES: u64 = 32;
+
 /// One memtable in a scan.
 struct MemtableSource {
     pinned: PinnedMemtable,
@@ -65,6 +68,8 @@ pub(crate) struct Cursor {
     reverse: bool,
     keys_only: bool,
     chunk_keys: usize,
+    /// The size of all entries so far, also of deleted and hidden ones.
+    pub(crate) passed_bytes: u64,
 }
 
 impl Cursor {
@@ -101,6 +106,7 @@ impl Cursor {
             reverse,
             keys_only,
             chunk_keys: rows_max.min(CHUNK_KEYS),
+            passed_bytes: 0,
         }
     }
 
@@ -111,17 +117,26 @@ impl Cursor {
 
     /// The next row.
     pub(crate) fn next(&mut self) -> Result<Option<(Bytes, Row)>, StoreError> {
+        Ok(self.next_within(u64::MAX)?.and_then(|(key, row)| Some((key, row?))))
+    }
+
+    /// The next row, or else the deleted key at which the passed bytes reach `bytes_max`. That is never the first key of
+    /// the scan. So a scan that begins again at that key advances, and its gap adjoins this one.
+    pub(crate) fn next_within(&mut self, bytes_max: u64) -> Result<Option<KeyState>, StoreError> {
         let found = loop {
-            match self.next_key()? {
-                None => break None,
-                Some((key, Some(row))) => break Some((key, row)),
-                Some((key, None)) => {
-                    if let Some(bound) =
-                        self.gaps.as_mut().and_then(|it| it.pass(key, self.reverse))
-                    {
-                        self.jump(bound);
-                    }
-                }
+            let before = self.passed_bytes;
+            let key = match self.next_key()? {
+                Some((key, None)) => key,
+                found => break found,
+            };
+            let last = (before > 0 && self.passed_bytes >= bytes_max).then(|| key.clone());
+            let bytes = self.passed_bytes - before;
+            if let Some(bound) = self.gaps.as_mut().and_then(|it| it.pass(key, bytes, self.reverse))
+            {
+                self.jump(bound);
+            }
+            if let Some(last) = last {
+                break Some((last, None));
             }
         };
         if let Some(gaps) = &mut self.gaps {
@@ -165,8 +180,9 @@ impl Cursor {
             (Some(key), Some((redb_key, _))) if self.reverse => &redb_key[..] > key,
             (Some(key), Some((redb_key, _))) => &redb_key[..] < key,
         };
-        if from_redb {
-            return Ok(self.redb.as_mut().and_then(|redb| redb.head.take()));
+        if let Some(redb) = self.redb.as_mut().filter(|_| from_redb) {
+            self.passed_bytes += redb.cursor.last_bytes;
+            return Ok(redb.head.take());
         }
         Ok(self.take_newest())
     }
@@ -198,9 +214,11 @@ impl Cursor {
             }
         }
         let (key, cell) = taken?;
+        self.passed_bytes += key.as_slice().len() as u64 + CELL_BYTES;
         if let Some(redb) = &mut self.redb
             && redb.head.as_ref().is_some_and(|(redb_key, _)| &redb_key[..] == key.as_slice())
         {
+            self.passed_bytes += redb.cursor.last_bytes;
             redb.head = None;
         }
         let deleted = self.deleted_at(key.as_slice());

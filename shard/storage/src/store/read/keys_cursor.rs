@@ -12,6 +12,7 @@ use crate::range::KeyRange;
 use crate::store::error::StoreError;
 use crate::store::memtable::PinnedMemtable;
 use crate::store::row::Row;
+use crate::store::snapshot::merged_rows::KeyState;
 use crate::store::snapshot::shard_rows::ShardRows;
 
 /// Like [`Cursor`], but skips the key range of collection pages.
@@ -51,16 +52,27 @@ impl KeysCursor {
         KeysCursor { current, beyond }
     }
 
+    /// The size of all entries so far, also of deleted and hidden ones.
+    pub(crate) fn passed_bytes(&self) -> u64 {
+        self.current.as_ref().map_or(0, |cursor| cursor.passed_bytes)
+    }
+
     /// The next row.
     pub(crate) fn next(&mut self) -> Result<Option<(Bytes, Row)>, StoreError> {
+        Ok(self.next_within(u64::MAX)?.and_then(|(key, row)| Some((key, row?))))
+    }
+
+    /// See [`Cursor::next_within`].
+    pub(crate) fn next_within(&mut self, bytes_max: u64) -> Result<Option<KeyState>, StoreError> {
         loop {
             if let Some(cursor) = &mut self.current
-                && let Some(row) = cursor.next()?
+                && let Some(row) = cursor.next_within(bytes_max)?
             {
                 return Ok(Some(row));
             }
             let Some(begin) = self.beyond.take() else { return Ok(None) };
-            self.current = Some(begin());
+            let passed_bytes = self.passed_bytes();
+            self.current.insert(begin()).passed_bytes = passed_bytes;
         }
     }
 }

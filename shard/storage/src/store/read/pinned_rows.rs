@@ -33,6 +33,9 @@ const CONSIDERED_ROWS: u64 = 4096;
 /// `bytes_max`.
 const CONSIDERED_BYTES: usize = 4;
 
+/// A chunk also ends behind the row at which it has passed this many bytes, deleted and hidden ones included.
+const PASSED_BYTES_MAX: u64 = 32 << 20;
+
 /// A chunk of consecutive rows, without the rows that are older than a given version.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PinnedChunk {
@@ -165,7 +168,7 @@ impl PinnedRows {
     ) -> Result<PinnedChunk, StoreError> {
         let mut cursor = self.cursor_behind(after, true)?;
         let (mut out, mut stored, mut last) = (Vec::new(), Vec::new(), None);
-        let mut older = RowsCheck::default();
+        let (mut older, mut passed_bytes) = (RowsCheck::default(), 0);
         while let Some((key, found)) = cursor.next()? {
             row::encode(&key, &found, &mut stored);
             let returned = out.len() + chunk::row_bytes(&key, &stored);
@@ -173,7 +176,8 @@ impl PinnedRows {
             if last.as_deref().is_some_and(|last| pages::is_name(last) || !pages::is_name(&key))
                 && (returned > bytes_max
                     || considered > bytes_max.saturating_mul(CONSIDERED_BYTES)
-                    || older.rows() >= CONSIDERED_ROWS)
+                    || older.rows() >= CONSIDERED_ROWS
+                    || passed_bytes > PASSED_BYTES_MAX.max(bytes_max as u64))
             {
                 let (older, digest) = (older.rows(), older.digest());
                 return Ok(PinnedChunk { rows: out.into(), older, digest, last });
@@ -183,7 +187,7 @@ impl PinnedRows {
             } else {
                 chunk::put_row(&mut out, &key, &stored);
             }
-            last = Some(key);
+            (last, passed_bytes) = (Some(key), cursor.passed_bytes());
         }
         let (older, digest) = (older.rows(), older.digest());
         Ok(PinnedChunk { rows: out.into(), older, digest, last: None })

@@ -50,6 +50,11 @@ impl TransferCursor {
         self.pages = Some((key, cursor));
     }
 
+    /// The size of all entries of keys so far, also of deleted and hidden ones.
+    pub(crate) fn passed_bytes(&self) -> u64 {
+        self.keys.passed_bytes()
+    }
+
     /// The next row.
     pub(crate) fn next(&mut self) -> Result<Option<(Bytes, Row)>, StoreError> {
         if let Some((key, cursor)) = &mut self.pages

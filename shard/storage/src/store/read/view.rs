@@ -16,10 +16,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::cursor::Cursor;
+use super::expiry_search::ExpirySearch;
 use super::gap_finder::GapFinder;
 use super::gaps::Moment;
 use super::keys_cursor::KeysCursor;
-use super::met_expiries::MetExpiries;
 use super::pinned_rows::PinnedRows;
 use crate::pages::{self, PageId};
 use crate::range::KeyRange;
@@ -32,6 +32,9 @@ use crate::store::stack::{ShardShared, Stack};
 
 /// Number of rows after which a count checks whether it was cancelled: about every millisecond.
 const COUNTED_AT_ONCE: usize = 4096;
+
+/// It also checks after passing this many bytes.
+const COUNTED_BYTES: u64 = 1 << 20;
 
 /// Maximum time that a read waits for the file to be reopened: slightly more than the longest pause
 /// between two attempts to reopen it.
@@ -80,7 +83,7 @@ pub struct View {
     /// The number of memtables that were frozen before the view was loaded.
     freezes: u64,
     is_lasting: bool,
-    met: Option<MetExpiries>,
+    pub(super) search: Option<ExpirySearch>,
 }
 
 impl View {
@@ -115,7 +118,7 @@ impl View {
                     evictions,
                     freezes,
                     is_lasting: false,
-                    met: None,
+                    search: None,
                 };
             }
         }
@@ -125,12 +128,6 @@ impl View {
     /// that expire then or earlier are hidden. Without this call no row is hidden.
     pub fn at(self, now_ms: u64) -> View {
         View { now_ms, ..self }
-    }
-
-    /// The view whose [pages](View::page) note their expiry times in `met`.
-    #[doc(hidden)]
-    pub fn noting(self, met: MetExpiries) -> View {
-        View { met: Some(met), ..self }
     }
 
     /// Fixes the view at the current version: its reads see that version, however late they run. If
@@ -349,7 +346,10 @@ impl View {
     }
 
     /// Runs `read` on redb with protection against damaged pages: see [`ReadSnapshot::verified`].
-    fn verified<T>(&self, read: impl Fn() -> Result<T, StoreError>) -> Result<T, StoreError> {
+    pub(super) fn verified<T>(
+        &self,
+        read: impl Fn() -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
         self.snapshot.verified(self.shard.group, self.shard.store.metrics(), read)
     }
 
@@ -360,60 +360,57 @@ impl View {
     ///
     /// As [`View::get`]. A damaged row fails the whole page, so that no caller skips it unnoticed.
     pub fn page(&self, range: &KeyRange, options: PageOptions) -> Result<Page, StoreError> {
-        let Some(range) = range.clip(&self.shard.range) else { return Ok(Page::default()) };
-        let page =
-            self.retry_reopened(|view| view.verified(|| view.walk_page(range.clone(), options)));
-        match (&self.met, &page) {
-            (Some(met), Ok(page)) => {
-                met.note(page.rows.len(), page.rows.iter().filter_map(|(_, row)| row.expires_at_ms))
-            }
-            (Some(met), Err(_)) => met.note(0, [0]),
-            (None, _) => {}
-        }
-        page
+        self.page_within(range, options, u64::MAX)
     }
 
-    /// As [`View::page`] in key order, but skips the keys of known bad blocks. For work that may leave rows out.
+    /// As [`View::page`], but the page also ends after passing `passed_max` bytes, which include omitted values and expired,
+    /// deleted and hidden rows. It always advances, but both it and its remaining range may have no row.
     #[doc(hidden)]
-    pub fn page_around_damage(
+    pub fn page_within(
         &self,
         range: &KeyRange,
         options: PageOptions,
+        passed_max: u64,
     ) -> Result<Page, StoreError> {
-        let Some(bad) = self.bad_keys().iter().find_map(|keys| keys.clip(range)) else {
-            return self.page(range, options);
-        };
-        // The skipped rows may have expired.
-        self.met.iter().for_each(|met| met.note(0, [0]));
-        let page = self.page(&KeyRange::new(range.start.clone(), Some(bad.start)), options)?;
-        let next = page.more.map(|more| more.start).or(bad.end);
-        Ok(Page { more: next.and_then(|start| range.clip(&KeyRange::new(start, None))), ..page })
+        let Some(range) = range.clip(&self.shard.range) else { return Ok(Page::default()) };
+        self.retry_reopened(|view| view.verified(|| view.walk_page(&range, options, passed_max)))
     }
 
-    fn walk_page(&self, range: KeyRange, options: PageOptions) -> Result<Page, StoreError> {
+    fn walk_page(
+        &self,
+        range: &KeyRange,
+        options: PageOptions,
+        passed_max: u64,
+    ) -> Result<Page, StoreError> {
         let PageOptions { rows_max, bytes_max, reverse, keys_only } = options;
-        let mut page = Page::default();
         let rows_max = rows_max.max(1);
         let mut cursor =
             self.cursor(range.clone(), reverse, keys_only, rows_max.saturating_add(1))?;
-        let mut bytes = 0;
-        while let Some((key, row)) = cursor.next()? {
-            if row.is_expired(self.now_ms) {
-                continue;
+        let rest_from = |key: &Bytes, is_included: bool| {
+            let bound = if is_included == reverse { KeyRange::successor(key) } else { key.clone() };
+            range.clip(&if reverse {
+                KeyRange::new("", Some(bound))
+            } else {
+                KeyRange::new(bound, None)
+            })
+        };
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let more = loop {
+            let Some((key, row)) = cursor.next_within(passed_max)? else { break None };
+            let Some(row) = row else { break rest_from(&key, true) };
+            let end = (cursor.passed_bytes() >= passed_max).then(|| rest_from(&key, false));
+            if !row.is_expired(self.now_ms) {
+                bytes += key.len() + row.value.len();
+                if rows.len() == rows_max || bytes > bytes_max && !rows.is_empty() {
+                    break rest_from(&key, true);
+                }
+                rows.push((key, row));
             }
-            bytes += key.len() + row.value.len();
-            let full = page.rows.len() == rows_max || bytes > bytes_max;
-            if full && !page.rows.is_empty() {
-                page.more = Some(if reverse {
-                    KeyRange { start: range.start, end: Some(KeyRange::successor(&key)) }
-                } else {
-                    KeyRange { start: key, end: range.end }
-                });
-                break;
+            if let Some(rest) = end {
+                break rest;
             }
-            page.rows.push((key, row));
-        }
-        Ok(page)
+        };
+        Ok(Page { rows, more })
     }
 
     /// Number of rows in `range`, counted at one version. Reads all of them: about 0.2 µs a row.
@@ -442,12 +439,15 @@ impl View {
 
     fn walk_count(&self, range: KeyRange, goes_on: &dyn Fn() -> bool) -> Result<u64, StoreError> {
         let mut cursor = self.cursor(range, false, true, usize::MAX)?;
-        let (mut rows, mut walked) = (0, 0_usize);
-        while let Some((_, row)) = cursor.next()? {
-            rows += u64::from(!row.is_expired(self.now_ms));
+        let (mut rows, mut walked, mut check_at) = (0, 0_usize, COUNTED_BYTES);
+        while let Some((_, row)) = cursor.next_within(check_at)? {
+            rows += u64::from(row.is_some_and(|row| !row.is_expired(self.now_ms)));
             walked += 1;
-            if walked.is_multiple_of(COUNTED_AT_ONCE) && !goes_on() {
-                break;
+            if walked.is_multiple_of(COUNTED_AT_ONCE) || cursor.passed_bytes() >= check_at {
+                check_at = cursor.passed_bytes() + COUNTED_BYTES;
+                if !goes_on() {
+                    break;
+                }
             }
         }
         Ok(rows)
@@ -505,7 +505,7 @@ impl View {
     }
 
     /// A scan of `range`; `rows_max`: about how many rows the caller will read.
-    fn cursor(
+    pub(super) fn cursor(
         &self,
         range: KeyRange,
         reverse: bool,

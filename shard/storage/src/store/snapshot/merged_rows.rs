@@ -230,12 +230,14 @@ pub(crate) type KeyState = (Bytes, Option<Row>);
 /// A scan of a shard's rows on disk, in key order or in reverse.
 pub(crate) struct ShardRowsCursor {
     rows: MergedRows,
+    /// The size of all entries of the last key, in all levels.
+    pub(crate) last_bytes: u64,
 }
 
 impl ShardRowsCursor {
     /// Scans the rows of `range`.
     pub(crate) fn new(shard: &Arc<ShardRows>, range: KeyRange, reverse: bool) -> ShardRowsCursor {
-        ShardRowsCursor { rows: MergedRows::new(shard, range, reverse) }
+        ShardRowsCursor { rows: MergedRows::new(shard, range, reverse), last_bytes: 0 }
     }
 
     /// Returns the next row or tombstone. With `keys_only` a value is left out, but is still verified.
@@ -253,7 +255,11 @@ impl ShardRowsCursor {
     }
 
     fn next_unguarded(&mut self, keys_only: bool) -> Result<Option<KeyState>, StoreError> {
-        let Some(entry) = self.rows.next(|_| ())? else { return Ok(None) };
+        self.last_bytes = 0;
+        let count = |entry: &StoredEntry| {
+            self.last_bytes += (entry.key().len() + entry.stored().len()) as u64
+        };
+        let Some(entry) = self.rows.next(count)? else { return Ok(None) };
         let key = Bytes::copy_from_slice(entry.key());
         let row = row::decode_entry(&key, entry.stored())
             .map_err(|what| self.rows.shard.corrupt(entry.position, what))?;

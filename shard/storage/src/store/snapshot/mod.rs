@@ -30,6 +30,7 @@ use crate::store::table::file::reader::TableFile;
 use crate::store::table::filters::KnownTables;
 
 pub(super) mod health;
+pub(super) mod large_rows;
 pub(super) mod merged_rows;
 mod scrub;
 pub(super) mod shard_rows;

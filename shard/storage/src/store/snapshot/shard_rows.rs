@@ -214,7 +214,19 @@ impl ShardRows {
         Ok(seen)
     }
 
+    /// The state of `key` in the levels that are newer than the extent at `position`.
+    pub(crate) fn look_above(&self, position: usize, key: &[u8]) -> Result<Lookup, StoreError> {
+        self.look_in(&self.levels[..self.level_of(position)], key)
+    }
+
     fn get_in(&self, levels: &[Range<usize>], key: &[u8]) -> Result<Option<Row>, StoreError> {
+        Ok(match self.look_in(levels, key)? {
+            Lookup::Row(row) => Some(row),
+            Lookup::Absent | Lookup::Below => None,
+        })
+    }
+
+    fn look_in(&self, levels: &[Range<usize>], key: &[u8]) -> Result<Lookup, StoreError> {
         let hash = if self.state.has_levels() { bloom::hash(key) } else { 0 };
         for level in levels {
             let Some(position) = position_of(&self.state.extents, level, key) else { continue };
@@ -227,12 +239,11 @@ impl ShardRows {
                 None => guarded("read a row", || self.look_up(position, key)),
             };
             match self.report(Some(position), read)? {
-                Lookup::Row(row) => return Ok(Some(row)),
-                Lookup::Absent => return Ok(None),
                 Lookup::Below => {}
+                found => return Ok(found),
             }
         }
-        Ok(None)
+        Ok(Lookup::Below)
     }
 
     /// False if the shard certainly has neither a row nor a tombstone under `key`. Never reads the disk.
@@ -248,7 +259,7 @@ impl ShardRows {
     }
 
     /// False if an extent in redb certainly lacks the key with this hash.
-    fn may_have_at(&self, position: usize, hash: u64) -> bool {
+    pub(super) fn may_have_at(&self, position: usize, hash: u64) -> bool {
         let Some(filter) = self.filters.get(position) else { return true };
         let filter = filter.get().or_else(|| {
             let Extent { table, clip, .. } = &self.state.extents[position];

@@ -1,15 +1,18 @@
 //! What the entries of a table do to the older levels: how many bytes they hide, and how many keys they add.
 //!
 //! A tombstone takes a few dozen bytes, whatever the size of the row that it hides. So the totals of a level do not show
-//! how much merging it would free. That is estimated by looking up a sample of a table's keys in the older levels. The
-//! estimates decide when levels are merged and feed the estimated numbers of keys, and nothing else.
+//! how much merging it would free. That is estimated by looking up a sample of a table's keys in the older levels. A sample
+//! would miss rare large rows, so tombstones find those in the indexes of files. The estimates
+//! decide when levels are merged and feed the estimated numbers of keys, and nothing else.
 //!
 //! What is absent: rows that are replaced by rows of the same size. The totals of the level account for them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::TableId;
 use super::totals::mix;
 use crate::pages;
 use crate::range::KeyRange;
@@ -72,6 +75,13 @@ impl HiddenBytes {
     }
 }
 
+/// A row that has a block of a file to itself.
+pub(crate) struct LargeRow {
+    /// The file, and the offset in it.
+    pub(crate) block: (TableId, u64),
+    pub(crate) bytes: u64,
+}
+
 /// A random selection of entries in random order, each as its key and the length of its value.
 #[derive(Default)]
 struct Reservoir {
@@ -93,8 +103,9 @@ pub(crate) struct Sampler {
     pages: KeyRange,
     puts_per_sample: u64,
     seed: u64,
-    /// What range deletions hide, and the keys that they delete: both are known without lookups.
+    /// The bytes and the keys that are known to be deleted without a sample.
     deleted: (HiddenBytes, u64),
+    counted_blocks: BTreeSet<(TableId, u64)>,
 }
 
 impl Sampler {
@@ -110,6 +121,7 @@ impl Sampler {
                 1
             },
             seed: mix(bytes),
+            counted_blocks: BTreeSet::new(),
             deleted: (HiddenBytes::new(piece_bytes), 0),
         }
     }
@@ -132,6 +144,17 @@ impl Sampler {
     pub(crate) fn note_deleted(&mut self, key: &[u8], bytes: u64) {
         self.deleted.0.add(key, bytes);
         self.deleted.1 += u64::from(!self.pages.encloses(key));
+    }
+
+    /// Notes a tombstone, with the `large` row that it seems to hide. Returns true if that is counted without a sample.
+    pub(crate) fn note_tombstone(&mut self, key: &[u8], large: Option<LargeRow>) -> bool {
+        // Filters err, so several keys may lead to one block.
+        let large = large.filter(|row| self.counted_blocks.insert(row.block));
+        match &large {
+            Some(row) => self.note_deleted(key, row.bytes),
+            None => self.note(key, None),
+        }
+        large.is_some()
     }
 
     /// Looks up the samples. `below` returns the row of a key in the older levels.

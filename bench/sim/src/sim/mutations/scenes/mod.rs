@@ -6,7 +6,8 @@
 //!   entries, `members` changes the voters, and `old_copy` restores an old disk.
 //! * `overwritten_entries`, `snapshot_install`: one replica with a slow disk. `damage`: a damaged
 //!   journal. `failed_checkpoint`: a failed checkpoint. `sessions`: expired sessions.
-//!   `absent_keys`: a watched key. `expiry_pass`: a write behind the search for expired rows.
+//!   `absent_keys`: a watched key.
+//! * `small_group`: whole replicas without a node. `expiry_pass` lets them search for garbage, and `retained_logs` limits their logs.
 //! * `late_lock`: a transaction whose steps are reordered. `late_birth`: an order to create a
 //!   replica that was already removed.
 //! * `gifts`: a shard writes while a gift shares its tables. `later_member`: a replica that is
@@ -48,7 +49,9 @@ pub mod quiescence;
 pub mod quorum_loss;
 pub mod read_points;
 pub mod reads;
+pub(crate) mod retained_logs;
 pub mod sessions;
+mod small_group;
 pub mod snapshot_install;
 pub mod table_files;
 pub mod timing;

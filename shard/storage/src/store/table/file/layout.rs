@@ -72,6 +72,8 @@ pub(super) struct Child {
     pub(super) before: Totals,
     /// Only the children of the root have a filter.
     pub(super) filter: Option<Address>,
+    /// Likewise, and only from format 22 on. `u64::MAX` if no row expires.
+    pub(super) earliest_expiry_ms: Option<u64>,
 }
 
 impl Child {
@@ -80,12 +82,14 @@ impl Child {
         self.address.put(&mut out);
         put_totals(&self.before, &mut out);
         self.filter.iter().for_each(|filter| filter.put(&mut out));
+        self.earliest_expiry_ms.iter().for_each(|at_ms| out.put_u64_le(*at_ms));
         out
     }
 
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Child> {
         let (address, before) = (Address::take(&mut bytes)?, take_totals(&mut bytes)?);
-        Some(Child { address, before, filter: Address::take(&mut bytes) })
+        let filter = Address::take(&mut bytes);
+        Some(Child { address, before, filter, earliest_expiry_ms: bytes.try_get_u64_le().ok() })
     }
 }
 

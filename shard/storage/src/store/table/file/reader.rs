@@ -6,15 +6,18 @@ use std::io;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
+
 use super::block::Block;
 use super::descriptor::Descriptor;
 use super::folder::TableFolder;
 use super::layout::{Address, Child, FOOTER_BYTES, Footer, Seal, decode_summary};
 use super::read_ahead::ReadAhead;
+use super::writer::BLOCK_BYTES;
 use crate::GroupId;
 use crate::range::KeyRange;
 use crate::store::error::StoreError;
-use crate::store::table::summary::Summary;
+use crate::store::table::summary::{LargeRow, Summary};
 use crate::store::table::totals::Totals;
 use crate::store::table::{Entry, TableId, bloom};
 
@@ -59,6 +62,44 @@ impl TableFile {
 
     /// The entry under `key`, whose [`bloom::hash`] is `hash`.
     pub(crate) fn get(&self, key: &[u8], hash: u64) -> Result<Option<Entry>, ReadError> {
+        let Some(index) = self.index_for(key, hash)? else { return Ok(None) };
+        let rows = self.block(child_for(&index, key)?.address, Block::parse, true)?;
+        let at = rows.floor(key).filter(|at| rows.key(*at) == key);
+        Ok(at.map(|at| Entry::File(rows, at)))
+    }
+
+    /// Where the entry under `key` probably lies, judged without reading it. The inner `None` stands for a small entry.
+    pub(crate) fn find_large(
+        &self,
+        key: &[u8],
+        hash: u64,
+    ) -> Result<Option<Option<LargeRow>>, ReadError> {
+        let Some(index) = self.index_for(key, hash)? else { return Ok(None) };
+        let at = index.floor(key).ok_or_else(malformed)?;
+        let Address { offset, plain_bytes, .. } = child_at(&index, at)?.address;
+        if u64::from(plain_bytes) <= BLOCK_BYTES {
+            return Ok(Some(None));
+        }
+        // Such a block has one row, whose key begins with that of the index. This exposes most errors of the filter.
+        let row = LargeRow { block: (self.id, offset), bytes: plain_bytes.into() };
+        Ok(key.starts_with(index.key(at)).then_some(Some(row)))
+    }
+
+    /// A key until which no large row follows from `key` on; `None` if none follows at all. Reads one index.
+    pub(crate) fn small_until(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
+        let root = &self.top()?.1;
+        let section = root.floor(key).ok_or_else(malformed)?;
+        let index = self.block(child_at(root, section)?.address, Block::parse, true)?;
+        for at in index.floor(key).ok_or_else(malformed)?..index.len() {
+            if u64::from(child_at(&index, at)?.address.plain_bytes) > BLOCK_BYTES {
+                return Ok(Some(Bytes::copy_from_slice(index.key(at))));
+            }
+        }
+        Ok(self.section_keys(section)?.end)
+    }
+
+    /// The index of the section for `key`, unless its filter lacks the key.
+    fn index_for(&self, key: &[u8], hash: u64) -> Result<Option<Arc<Block>>, ReadError> {
         let section = child_for(&self.top()?.1, key)?;
         match self.block(section.filter.ok_or_else(malformed)?, Block::of_bits, true) {
             Ok(filter) if !bloom::may_have(filter.bytes(), hash) => return Ok(None),
@@ -67,10 +108,7 @@ impl TableFile {
             Err(ReadError::Damage(_)) => self.folder.corruptions_total.inc(),
             Err(error) => return Err(error),
         }
-        let index = self.block(section.address, Block::parse, true)?;
-        let rows = self.block(child_for(&index, key)?.address, Block::parse, true)?;
-        let at = rows.floor(key).filter(|at| rows.key(*at) == key);
-        Ok(at.map(|at| Entry::File(rows, at)))
+        self.block(section.address, Block::parse, true).map(Some)
     }
 
     /// False if a filter in memory shows that the file lacks `key`. Never reads the disk.
@@ -98,6 +136,19 @@ impl TableFile {
             uses_cache: true,
             ahead: ReadAhead::default(),
         })
+    }
+
+    /// The earliest expiry in each section; 0 where the file does not record it.
+    pub(crate) fn section_expiries_ms(&self) -> Result<Vec<u64>, ReadError> {
+        let root = &self.top()?.1;
+        (0..root.len()).map(|at| Ok(child_at(root, at)?.earliest_expiry_ms.unwrap_or(0))).collect()
+    }
+
+    /// The keys that a section may have.
+    pub(crate) fn section_keys(&self, section: usize) -> Result<KeyRange, ReadError> {
+        let root = &self.top()?.1;
+        let bound = |at| (at < root.len()).then(|| Bytes::copy_from_slice(root.key(at)));
+        Ok(KeyRange::new(bound(section).ok_or_else(malformed)?, bound(section + 1)))
     }
 
     /// The totals of the entries in `range`. Reads one block of rows for each bound.

@@ -12,12 +12,13 @@ use super::layout::{Address, Child, Footer, Seal, encode_summary};
 use super::reader::TableFile;
 use crate::fs::File;
 use crate::store::error::StoreError;
+use crate::store::row;
 use crate::store::table::summary::Summary;
 use crate::store::table::totals::Totals;
 use crate::store::table::{TableId, bloom};
 
 /// A lookup reads and decompresses one block of rows.
-const BLOCK_BYTES: u64 = 8 << 10;
+pub(super) const BLOCK_BYTES: u64 = 8 << 10;
 /// Rows that share an index and a filter. Both then have a few KiB, so loading one costs no more than loading a block.
 const SECTION_BYTES: u64 = 512 << 10;
 /// After so many blocks in a row that did not shrink, only every such block is tried, until one does.
@@ -46,6 +47,8 @@ pub(crate) struct FileWriter {
     root: Vec<u8>,
     /// Hashes of the keys of the open section.
     hashes: Vec<u64>,
+    /// Of the open section; `None` if the file does not record it.
+    earliest_expiry_ms: Option<u64>,
     last: Vec<u8>,
     totals: Totals,
 }
@@ -70,9 +73,15 @@ impl FileWriter {
             section: OpenBlock::default(),
             root: Vec::new(),
             hashes: Vec::new(),
+            earliest_expiry_ms: None,
             last: Vec::new(),
             totals: Totals::default(),
         }
+    }
+
+    /// Makes each section record its earliest expiry.
+    pub(crate) fn with_expiries(self) -> FileWriter {
+        FileWriter { earliest_expiry_ms: Some(u64::MAX), ..self }
     }
 
     pub(crate) fn id(&self) -> TableId {
@@ -93,6 +102,11 @@ impl FileWriter {
         }
         put_entry(&mut self.rows.bytes, key, stored);
         self.hashes.push(bloom::hash(key));
+        if let (Some(earliest_ms), Some(at_ms)) =
+            (&mut self.earliest_expiry_ms, row::expiry_ms(stored))
+        {
+            *earliest_ms = at_ms.min(*earliest_ms);
+        }
         self.totals.add(key, stored);
         key.clone_into(&mut self.last);
         Ok(())
@@ -114,7 +128,8 @@ impl FileWriter {
     fn end_block(&mut self) -> Result<(), StoreError> {
         let address = self.output.add_compressed(&self.rows.bytes)?;
         self.rows.bytes.clear();
-        let child = Child { address, before: self.rows.before, filter: None };
+        let child =
+            Child { address, before: self.rows.before, filter: None, earliest_expiry_ms: None };
         put_entry(&mut self.section.bytes, &self.rows.separator, &child.encode());
         Ok(())
     }
@@ -122,7 +137,9 @@ impl FileWriter {
     fn end_section(&mut self) -> Result<(), StoreError> {
         let filter = Some(self.output.add(&bloom::build(&take(&mut self.hashes)))?);
         let address = self.output.add(&take(&mut self.section.bytes))?;
-        let child = Child { address, before: self.section.before, filter };
+        let earliest_expiry_ms =
+            self.earliest_expiry_ms.as_mut().map(|it| std::mem::replace(it, u64::MAX));
+        let child = Child { address, before: self.section.before, filter, earliest_expiry_ms };
         put_entry(&mut self.root, &self.section.separator, &child.encode());
         Ok(())
     }

@@ -18,8 +18,7 @@ const BYTES_MAX: u64 = 8 << 30;
 fn grown_bytes(live_bytes: u64, free_bytes: u64) -> u64 {
     (live_bytes / LIVE_SHARE)
         .min(free_bytes / FREE_SHARE)
-        .min(BYTES_MAX)
-        .max(LOG_RETAIN_BYTES_GROWING)
+        .clamp(LOG_RETAIN_BYTES_GROWING, BYTES_MAX)
 }
 
 /// Keeps a recovered journal from counting as too large before the first reading of the disk.

@@ -145,9 +145,11 @@ fn of_table_files(mutation: Mutation) -> Plan {
         | Mutation::EstimateNoRows
         | Mutation::DiscardRevivesOlderRows
         | Mutation::GuessUnasked
-        | Mutation::ForgetGuessedKeys
-        | Mutation::KeepRowsLost
-        | Mutation::NoReadsOfLastResort => scene(|| crate::sim::damage::lives(1..25).map(drop)),
+        | Mutation::KeepRowsLost => scene(|| crate::sim::damage::lives(1..25).map(drop)),
+        // Few lives reach these rules.
+        Mutation::ForgetGuessedKeys | Mutation::NoReadsOfLastResort => {
+            scene(|| crate::sim::damage::lives([32, 75]).map(drop))
+        }
         Mutation::KeepSparseFiles => scene(space::deleted_rows_free_the_disk),
         Mutation::TableFilesBeforeUpgrade => scene(switch::files_wait_for_the_upgrade),
         other => of_costs(other),

@@ -88,11 +88,15 @@ impl Incarnation {
     pub fn conditions(&self, is_full: bool, options: &Options) -> Conditions {
         let memory: u64 = self.replicas.values().map(|hosted| hosted.status.memory_bytes()).sum();
         let stats = self.journal.stats();
+        // As on a real node, the shares fit into the budget. The end of a catch-up relies on that.
+        let retained = options.embedding.surroundings.log_retain_bytes.unwrap_or(u64::MAX);
         Conditions {
             is_disk_full: is_full || stats.full || self.room.is_full,
             is_disk_scarce: self.room.is_scarce,
             is_memory_full: memory > options.memtable_bytes * MEMTABLES_MAX,
-            log_share_bytes: options.log_share_bytes,
+            log_share_bytes: options
+                .log_share_bytes
+                .min(retained / self.replicas.len().max(1) as u64),
             log_keep_bytes: u64::MAX,
             log_cache_bytes_max: options.log_cache_bytes.max(1 << 10),
             // Set by the caller, which knows the time.

@@ -31,6 +31,8 @@ async fn write_rows(writer: &mut Writer) {
     for n in 0..40 {
         writer.write([put(format!("bulk/{n:02}"), vec![0; 1_000_000])]).await;
     }
+    // Each half must keep most of its bytes in the shared table, or a merge would rewrite them.
+    writer.write([put(format!("{SHARED}/bulk"), vec![0; 150_000])]).await;
     for (part, rows) in [("kept", 300), (OFFERED, 10), (SHARED, 10)] {
         writer.write((0..rows).map(|n| put(format!("{part}/{n}"), "before"))).await;
         let key = format!("{part}/expires").into();

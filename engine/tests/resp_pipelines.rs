@@ -191,7 +191,7 @@ fn a_batch_whose_reply_is_lost_runs_once_and_in_order_after_a_split_and_a_new_le
         value.map_or(0, |it| str::from_utf8(&it).unwrap().parse::<u32>().unwrap())
     };
     let receive = |client: &mut Client, before: u32| {
-        relay.cut_at(None);
+        relay.hold_at(None);
         for at in 0..20 {
             let reply = client.text();
             assert!(
@@ -201,11 +201,11 @@ fn a_batch_whose_reply_is_lost_runs_once_and_in_order_after_a_split_and_a_new_le
         }
     };
     // A busy machine ends batches early.
-    let before = eventually("the reply of a batch with both keys is lost", || {
+    let before = eventually("the reply of a batch with both keys is held", || {
         let before = count(&nodes[0], "a");
-        relay.cut_at(Some(b"marker"));
+        relay.hold_at(Some(b"marker"));
         client.write((add("a") + &add("z")).repeat(10));
-        eventually("a reply is lost", || relay.has_cut());
+        eventually("a reply is held", || relay.has_met_marker());
         if ["a", "z"].iter().all(|key| count(&nodes[0], key) > before + 1) {
             return Some(before);
         }
@@ -216,6 +216,7 @@ fn a_batch_whose_reply_is_lost_runs_once_and_in_order_after_a_split_and_a_new_le
     let leader = eventually("the first shard has a leader", || {
         runtime.block_on(nodes[0].shards()).unwrap()[0].leader
     });
+    // Only this leader's reply is lost: a script that has lost two leaders is not sent again.
     runtime.block_on(shut_down([nodes.remove(leader.0 as usize - 1)]));
     receive(&mut client, before);
     assert_eq!(["a", "z"].map(|key| count(&nodes[0], key)), [before + 10; 2]);

@@ -120,7 +120,7 @@ fn a_sum_holds_if_the_leader_restarts_after_the_first_shard_is_released() {
         "--admin-addr",
         &relay.address,
     ]));
-    eventually("the backup reads the second shard", || relay.has_cut());
+    eventually("the backup reads the second shard", || relay.has_met_marker());
     backup.signal(Signal::STOP);
     node.await_reply("MSET a 1 z 9", "+OK");
     node.process.end_by(Signal::KILL);

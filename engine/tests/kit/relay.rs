@@ -1,8 +1,9 @@
 //! A link that loses chosen messages.
 
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 /// Passes connections on to a server, for as long as the test program runs.
 pub struct Relay {
@@ -13,7 +14,8 @@ pub struct Relay {
 #[derive(Default)]
 struct State {
     marker: Option<&'static [u8]>,
-    cuts: u64,
+    cuts: bool,
+    has_met_marker: bool,
 }
 
 impl Relay {
@@ -36,25 +38,40 @@ impl Relay {
 
     /// From now on a connection is cut before it delivers `marker`.
     pub fn cut_at(&self, marker: Option<&'static [u8]>) {
-        *self.state.lock().unwrap() = State { marker, cuts: 0 };
+        *self.state.lock().unwrap() = State { marker, cuts: true, has_met_marker: false };
     }
 
-    pub fn has_cut(&self) -> bool {
-        self.state.lock().unwrap().cuts > 0
+    /// From now on a connection stalls before it delivers `marker`, and loses it if its sender closes.
+    pub fn hold_at(&self, marker: Option<&'static [u8]>) {
+        *self.state.lock().unwrap() = State { marker, cuts: false, has_met_marker: false };
+    }
+
+    pub fn has_met_marker(&self) -> bool {
+        self.state.lock().unwrap().has_met_marker
     }
 }
 
 fn pass([mut from, mut to]: [TcpStream; 2], state: &Mutex<State>) {
     let _ = to.set_nodelay(true);
-    let mut buffer = vec![0; 1 << 16];
-    while let Ok(count @ 1..) = from.read(&mut buffer) {
-        let (bytes, mut state) = (&buffer[..count], state.lock().unwrap());
-        if state.marker.is_some_and(|marker| bytes.windows(marker.len()).any(|it| it == marker)) {
-            state.cuts += 1;
-            break;
+    // Held bytes must go on even if their sender is silent.
+    let _ = from.set_read_timeout(Some(Duration::from_millis(100)));
+    let (mut buffer, mut held) = (vec![0; 1 << 16], Vec::new());
+    loop {
+        match from.read(&mut buffer).map_err(|error| error.kind()) {
+            Ok(count @ 1..) => held.extend_from_slice(&buffer[..count]),
+            Err(ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted) => {}
+            _ => break,
+        }
+        let mut state = state.lock().unwrap();
+        if state.marker.is_some_and(|marker| held.windows(marker.len()).any(|it| it == marker)) {
+            state.has_met_marker = true;
+            if state.cuts {
+                break;
+            }
+            continue;
         }
         drop(state);
-        if to.write_all(bytes).is_err() {
+        if to.write_all(&std::mem::take(&mut held)).is_err() {
             break;
         }
     }

@@ -36,9 +36,20 @@ fn wrong_clocks_displace_no_backup_and_do_not_calm_the_alert() {
             }
         };
         set(&["node", "command"], "+0");
+        // A release restores only formats that it reads, so it creates the data, and the format is held.
+        if let Some(program) = std::env::var_os("RELEASED") {
+            let mut earlier = Command::new(program);
+            earlier.env_clear().args(serve(&path("data"), &[]).get_args());
+            let node = Node::of(Process::start(&mut earlier));
+            node.await_reply("SET number none", "+OK");
+        }
         let node =
             Node::of(Process::start(&mut with_clock(serve(&path("data"), &[]), &path("node"))));
         node.await_ready();
+        if std::env::var_os("RELEASED").is_some() {
+            let held = run(&mut flotilla(&["upgrade", "hold", "--admin-addr", &node.admin]));
+            assert_eq!(held.code, Some(0), "{held:?}");
+        }
         for (number, offset) in ["+0", "+365d", "+0", "+0", "+0"].into_iter().enumerate() {
             set(ahead, offset);
             let is_right = number != 1 || !ahead.contains(&"node");
